@@ -66,6 +66,8 @@ const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// Minimum value of `state_bytes_max`. It leaves room for more than one value of the maximum size.
 pub(crate) const STATE_BYTES_MIN: u64 = 4 << 20;
+/// Minimum value of `snapshot_log_bytes`. A smaller number is more likely to be meant as mebibytes or ops.
+pub(crate) const SNAPSHOT_LOG_BYTES_MIN: u64 = 64 << 10;
 
 /// Maximum payload over IPv6, whose header is 20 bytes longer than IPv4's.
 pub const PAYLOAD_BYTES_MAX_IPV6: u32 = PAYLOAD_BYTES_MAX_DEFAULT - 20;

@@ -10,7 +10,7 @@
 //! | [`Node`], [`Builder`], [`Group`] | run a member in this process |
 //! | [`Startup`] | start in a container: wait for DNS, and tell a first start from a lost disk |
 //! | [`Durability`], [`Timeouts`] | the settings of a group, as in cluster.toml |
-//! | [`Admin`], [`Probes`] | reload, leadership transfer, planned stop, health and metrics |
+//! | [`Admin`], [`Probes`] | reload, snapshot, leadership transfer, planned stop, health, metrics and [`DetailedStatus`] |
 //! | [`Client`] | send requests from outside the group |
 //! | [`CacheKey`], [`Invalidations`] | let the kernel serve repeated queries |
 //! | [`Writer`] | ordered, pipelined and fenced writes |
@@ -58,6 +58,7 @@ pub use client::membership::{Change, Member, Membership, MembershipError, Recove
 pub use client::{Call, Client, RawClient, Reason, Ticket, WriteError, Writer};
 pub use config::{Batching, ConfigError, Durability, InitError, LogLevel, Timeouts, Unprotected};
 pub use electrode::Choice;
+pub use electrode::config::{Backend, EndpointConfig, Hook, UdpSend};
 pub use machine::on_disk::{Batch, DiskStateMachine, MachineError, OnDisk};
 pub use machine::state_digest::{StateDigest, StateHasher};
 pub use machine::{
@@ -66,7 +67,8 @@ pub use machine::{
 };
 pub use node::driver::{DriverError, Notice, Remedy};
 pub use node::startup::open::OpenError;
-pub use node::{Admin, Health, NotSafe, Probes, ReloadError, TransferError};
+pub use node::{Admin, Health, NotSafe, Probes, ReloadError, SnapshotError, TransferError};
 pub use node::{Builder, Group, Node, RawNode, Role, StartMode, Startup, Status, Stopped, Watch};
+pub use node::{DetailedStatus, MemberRole, MemberStatus, SnapshotStatus};
 pub use storage::StorageError;
 pub use wire::log_report::{LogReport, LogState};

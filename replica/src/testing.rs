@@ -2,6 +2,7 @@
 //!
 //! With the Cargo feature `simulation`, `Simulation` also runs an `App` or a [`StateMachine`] in a cluster with faults.
 
+mod readable;
 #[cfg(feature = "simulation")]
 mod simulation;
 
@@ -13,6 +14,7 @@ pub use {
 
 use std::time::Duration;
 
+use self::readable::readable;
 use crate::app::{App, Typed, pack, unpack};
 use crate::digest::HashChain;
 use crate::machine::{At, CacheKey, Invalidations, StateMachine};
@@ -202,11 +204,6 @@ fn restored<A: App>(state: &Typed<A>, number: usize) -> Typed<A> {
         Ok(state) => Typed(state),
         Err(error) => panic!("the snapshot before command {number} cannot be restored: {error}"),
     }
-}
-
-fn readable(response: &[u8]) -> String {
-    unpack::<serde_json::Value>(&mut &*response)
-        .map_or_else(|_| format!("{response:?}"), |value| value.to_string())
 }
 
 #[cfg(test)]

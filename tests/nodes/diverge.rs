@@ -72,6 +72,8 @@ fn assert_divergence_is_reported(nodes: &[Node<Counter>], warnings: &Receiver<(u
         let (id, warning) = warnings.recv_timeout(WAIT_LIMIT).expect("each follower compares");
         assert!(warning.contains(&format!(", at op {op}:")), "replica {id} does not name op {op}: {warning}");
         assert!(warning.contains(&format!("replica {id} diverged from its leader, replica ")), "{warning}");
+        let node = nodes.iter().find(|node| node.status().id == id).unwrap();
+        assert_eq!(node.probes().status(WAIT_LIMIT).unwrap().diverged, Some(op));
         reporters.push(id);
     }
     reporters.sort_unstable();

@@ -1,10 +1,12 @@
 //! Nodes and remote clients of an encrypted group.
 
+use std::time::Duration;
+
 use electrode_replica::internal::config::edit;
 use electrode_replica::internal::config::edit::Step;
-use electrode_replica::{Client, Group};
+use electrode_replica::{Client, Group, Membership, Node};
 
-use super::{Visits, start};
+use super::{Visits, eventually, start};
 
 #[test]
 fn nodes_and_clients_work_with_the_key_and_not_without_it() {
@@ -33,4 +35,63 @@ fn nodes_and_clients_work_with_the_key_and_not_without_it() {
         group.client_key_file = file;
         assert!(Client::<Visits>::connect(&group).unwrap().read("home".into()).wait().is_err());
     }
+}
+
+#[test]
+fn client_follows_its_key_file_through_rotations() {
+    let dir = tempfile::tempdir().unwrap();
+    let [members, clients] = ["keys.toml", "clients.toml"].map(|name| dir.path().join(name));
+    edit::apply(&members, Step::New, Some(true)).unwrap();
+    edit::write_client_keys(&members, &clients).unwrap();
+    let mut group = Group::loopback(3).unwrap();
+    (group.key_file, group.client_key_file) = (Some(members.clone()), Some(clients.clone()));
+    group.timeouts.request_timeout_ms = 20_000;
+    let config = dir.path().join("cluster.toml");
+    group.save(&config).unwrap();
+    let nodes =
+        [0, 1, 2].map(|id| Node::<Visits>::builder(group.clone(), id).config_file(&config).start().unwrap());
+    let (client, mut membership) =
+        (Client::<Visits>::connect(&group).unwrap(), Membership::connect(&group).unwrap());
+    let mut count = 0;
+    let mut change_keys = |step, encrypt| {
+        edit::apply(&members, step, encrypt).unwrap();
+        nodes.iter().for_each(|node| _ = node.admin().reload().wait().unwrap());
+        count += 1;
+        assert_eq!(client.write("long".repeat(1000)).wait(), Ok(count));
+    };
+    for (new, encrypts) in [(2, true), (3, false), (4, true)] {
+        change_keys(Step::Add, Some(encrypts));
+        change_keys(Step::Send(new), None);
+        edit::write_client_keys(&members, &clients).unwrap();
+        change_keys(Step::Drop(new - 1), None);
+    }
+    eventually(|| {
+        membership.list().unwrap().iter().all(|member| member.answers).then_some(()).ok_or("silent")
+    });
+
+    // A file that is being copied changes nothing.
+    std::fs::write(&clients, "send = ").unwrap();
+    std::thread::sleep(Duration::from_millis(150));
+    assert_eq!(client.read("home".into()).wait(), Ok(0));
+}
+
+#[test]
+fn client_never_returns_to_a_key_that_its_file_has_dropped() {
+    let dir = tempfile::tempdir().unwrap();
+    let [members, others, clients] =
+        ["keys.toml", "others.toml", "clients.toml"].map(|name| dir.path().join(name));
+    [&members, &others].into_iter().for_each(|file| _ = edit::apply(file, Step::New, None).unwrap());
+    edit::write_client_keys(&members, &clients).unwrap();
+    let mut group = Group::loopback(1).unwrap();
+    (group.key_file, group.client_key_file) = (Some(members), Some(clients.clone()));
+    group.timeouts.request_timeout_ms = 500;
+    let (_nodes, client) = (start::<Visits>(&group), Client::<Visits>::connect(&group).unwrap());
+    eventually(|| client.read("home".into()).wait());
+
+    std::fs::remove_file(&clients).unwrap();
+    edit::write_client_keys(&others, &clients).unwrap();
+    std::thread::sleep(Duration::from_millis(150));
+    assert!(client.read("home".into()).wait().is_err(), "the group still accepts the dropped key");
+    std::fs::remove_file(&clients).unwrap();
+    assert!(client.read("home".into()).wait().is_err());
 }

@@ -16,15 +16,20 @@ mod kernel;
 mod leaks;
 mod lifecycle;
 mod local_reads;
+mod membership;
 mod on_disk;
+mod planned_stop;
 mod readme;
 mod releases;
 mod requests;
 mod services;
 #[cfg(feature = "simulation")]
+mod simulated_examples;
+#[cfg(feature = "simulation")]
 mod simulation;
 mod slow_machine;
 mod snapshots;
+mod status;
 mod sync;
 mod tutorial;
 mod unknown_fields;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use electrode_replica::{App, At, Client, Group, Node, RawClient, Reason, Ticket, WriteError};
+use bytes::Bytes;
+use electrode_replica::{App, At, Client, Group, Node, RawClient, Reason, Ticket, WriteError, pack, unpack};
 use serde::{Deserialize, Serialize};
 
 use super::{Visits, start, wait_until};
@@ -138,4 +139,66 @@ fn unpolled_write_is_not_sent() {
     let nodes = start::<Visits>(&Group::loopback(3).unwrap());
     drop(nodes[0].write("home".into()));
     assert_eq!(nodes[0].read("home".into()).wait(), Ok(0));
+}
+
+/// Counts the bytes that it was given. A query asks for a response of some size.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Blobs(u64);
+
+impl App for Blobs {
+    /// `None` deletes all blobs.
+    type Command = Option<Bytes>;
+    type Query = usize;
+    type Answer = Bytes;
+
+    fn apply(&mut self, blob: Option<Bytes>, _: At) -> Bytes {
+        self.0 = blob.map_or(0, |blob| self.0 + blob.len() as u64);
+        self.0.to_string().into()
+    }
+
+    fn read(&self, bytes: usize) -> Bytes {
+        vec![0; bytes].into()
+    }
+
+    fn state_bytes(&self) -> Option<u64> {
+        Some(self.0 << 20)
+    }
+
+    fn grows(blob: &Option<Bytes>) -> bool {
+        blob.is_some()
+    }
+}
+
+#[test]
+fn oversized_read_names_its_size_and_the_limit() {
+    let group = Group::loopback(1).unwrap();
+    let (nodes, client) = (start::<Blobs>(&group), Client::<Blobs>::connect(&group).unwrap());
+    for result in [nodes[0].read(8_192_000).wait(), client.read(8_192_000).wait()] {
+        let expected = "the response of 8192005 bytes exceeds the limit of 2162688 for a read: return the result in pages";
+        assert_eq!(result.unwrap_err().to_string(), expected);
+    }
+    assert_eq!(client.read(2_162_683).wait().unwrap().len(), 2_162_683);
+}
+
+#[test]
+fn refused_ticket_works_once_the_cause_is_removed() {
+    let node =
+        Node::<Blobs>::builder(Group::loopback(1).unwrap(), 0).state_bytes_max(4 << 20).start().unwrap();
+    let (ticket, blob) = (node.session().wait().unwrap(), || Some(Bytes::from("12345")));
+    node.write(blob()).wait().unwrap();
+    assert_eq!(node.write_as(ticket, blob()).wait(), Err(WriteError::Unknown(Reason::Full)));
+    node.write(None).wait().unwrap();
+    assert_eq!([(); 2].map(|()| node.write_as(ticket, blob()).wait().unwrap()), ["5", "5"]);
+}
+
+/// The manual quotes these sizes, and says that stored data still decodes after the change of type.
+#[test]
+fn bytes_encode_shorter_than_a_vector_and_decode_its_encoding() {
+    let vector = Vec::from_iter((0..=255).cycle().take(8192));
+    let (mut as_vector, mut as_bytes) = (Vec::new(), Vec::new());
+    pack::<Vec<u8>>(&vector, &mut as_vector).unwrap();
+    pack(&Bytes::from(vector.clone()), &mut as_bytes).unwrap();
+    assert_eq!((as_vector.len(), as_bytes.len()), (12_291, 8195));
+    assert_eq!(unpack::<Bytes>(&mut &as_vector[..]).unwrap(), vector);
+    assert_eq!(unpack::<Vec<u8>>(&mut &as_bytes[..]).unwrap(), vector);
 }

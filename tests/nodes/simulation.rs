@@ -120,6 +120,30 @@ fn a_panic_fails_with_its_location_and_request() {
     fails_with(Simulation::<Bank<CORRECT>>::new(|_| panic!("no idea")), &["the generator", "no idea"]);
 }
 
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Rejector;
+
+impl App for Rejector {
+    type Command = (bytes::Bytes, u32);
+    type Query = ();
+    type Answer = ();
+    const FEATURE_LEVEL: u32 = 1;
+
+    fn required_feature_level(&self, (_, level): &Self::Command) -> u32 {
+        *level
+    }
+
+    fn apply(&mut self, _: Self::Command, _: At) {}
+
+    fn read(&self, (): ()) {}
+}
+
+#[test]
+fn a_level_that_the_app_lacks_fails_and_its_long_command_is_legible() {
+    let simulation = Simulation::<Rejector>::new(|_| Request::Write(("blob".repeat(500).into(), 2)));
+    fails_with(simulation, &[r#"[b"blobblob"#, r#"blob"... (2000 bytes),2] was rejected"#]);
+}
+
 fn limited_bank() -> Simulation<Bank<CORRECT>> {
     bank().invariant(|bank| assert!(bank.balances[0] > -1000, "overdrawn")).invariant(|_| {})
 }

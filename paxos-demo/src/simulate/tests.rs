@@ -43,7 +43,8 @@ const RECORDED_SEEDS: &[(&str, u64, u64)] = &[
     ("O15", 820, 12), ("O16", 591, 6), ("O17", 51, 0), ("O18", 25, 0), ("O19", 8, 0), ("O20", 30, 0), ("O21", 57, 0),
     ("O22", 4218232844123, 4), ("O23", 1, 0), ("O24", 25, 0), ("O25", 3, 0), ("O26", 149, 0), ("O27", 3, 0),
     ("O28", 60, 0), ("O29", 24, 0), ("O30", 25, 0), ("O31", 73, 0), ("O32", 8, 0), ("O33", 95, 4), ("O35", 1, 0),
-    ("O36", 7, 0), ("O37", 0, 0), ("O38", 25, 2), ("O39", 59, 0), ("O40", 2, 0), ("P32", 2, 0), ("P34", 78, 2),
+    ("O36", 7, 0), ("O37", 0, 0), ("O38", 25, 2), ("O39", 59, 0), ("O40", 2, 0), ("O41", 0, 0),
+    ("P32", 2, 0), ("P34", 78, 2),
 ];
 
 #[test]
@@ -197,6 +198,9 @@ fn operator_loses_no_write_and_repairs_group() {
     let summary = run_seeds(operator::run_seed, 0, by_tier(100, 1000), &Setting::default(), None);
     assert_eq!(summary.violation.map(|outcome| (outcome.seed, outcome.violation)), None);
     assert!(summary.coverage[Case::VoterChange] > summary.seeds, "the groups did not grow");
+    for case in [Case::RequestedSnapshot, Case::AddedTakenIndex] {
+        assert!(summary.coverage[case] > 0, "no seed reached {case:?}");
+    }
     let [upgrades, skipped] =
         [Case::ApplicationUpgrade, Case::SkippedApplicationUpgrade].map(|case| summary.coverage[case]);
     assert!(upgrades > skipped, "{upgrades} upgrades were checked, and {skipped} skipped");

@@ -4,6 +4,7 @@
 //! ordered write carries the session ID and request number of the previous write, if that write is still in flight (W1).
 
 mod cluster;
+mod stop;
 mod sync;
 
 use std::collections::{HashMap, VecDeque};
@@ -14,13 +15,12 @@ use electrode::internal::abi::HEADER_BYTES;
 use self::cluster::ClusterChanges;
 use super::completions::{Outcome, complete_all};
 use super::packets::Packets;
-use super::queue::{Mode, Request, not_started};
+use super::queue::{Mode, Request};
 use super::requests::check_response;
 use super::session::{CommandTooLong, Group, RequestError, Session, Step};
 use super::sync::UnsyncedWrites;
 use super::waiting::WaitQueue;
 use super::{Reason, WriteError};
-use crate::machine::RequestKind;
 use crate::util::lock;
 use crate::wire::message::{ClientReply, Conditions, Packet, ReplyStatus, TAG_FRAGMENT_ACK};
 use crate::wire::sync::{SyncRequest, TimelineTag};
@@ -309,7 +309,9 @@ impl Calls {
                 }
             }
             Step::Failed(error) => {
-                let reason = refusal.take().filter(|_| error == RequestError::Refused);
+                let reason = refusal
+                    .take()
+                    .filter(|_| matches!(error, RequestError::Refused | RequestError::NotUpgraded));
                 self.finish(index, Err(reason.map_or(error.into(), WriteError::NotApplied)))
             }
         }
@@ -483,24 +485,6 @@ impl Calls {
     pub(crate) fn swap_completed(&mut self, empty: &mut Vec<(Request, Outcome)>) {
         std::mem::swap(&mut self.completed, empty);
     }
-
-    /// Fails all calls at shutdown. Each error tells whether the write may have been applied.
-    pub(crate) fn stop(&mut self, reason: &str) {
-        while let Some(call) = self.waiting.pop() {
-            self.completed.push((call, Err(not_started(reason))));
-        }
-        for index in 0..self.slots.len() {
-            let Slot { session, call, .. } = &self.slots[index];
-            if let Some(call) = call {
-                let stopped = Reason::Stopped(reason.to_owned());
-                let is_not_applied = call.kind == RequestKind::Read || session.sends() == 0;
-                let error = if is_not_applied { WriteError::NotApplied } else { WriteError::Unknown };
-                self.finish(index, Err(error(stopped)));
-            }
-        }
-        self.completed.extend(self.ready_syncs.drain(..).map(|call| (call, Err(not_started(reason)))));
-        self.wake_callers();
-    }
 }
 
 #[cfg(test)]
@@ -510,6 +494,7 @@ mod tests {
     use super::*;
     use crate::client::Ticket;
     use crate::client::queue::Consumer;
+    use crate::machine::RequestKind;
     use electrode::types::{ReplicaId, View};
 
     #[test]

@@ -85,9 +85,19 @@ pub enum Reason {
         /// The time waited, in milliseconds.
         waited_ms: u64,
     },
-    /// The response is too large or cannot be serialised. [`App::RESPONSE_BYTES_MAX`](crate::App::RESPONSE_BYTES_MAX) sets the limit.
+    /// A write's response exceeds [`App::RESPONSE_BYTES_MAX`](crate::App::RESPONSE_BYTES_MAX), or a response cannot be serialised.
     #[error("the response is too large to return; for a write, raise the application's RESPONSE_BYTES_MAX")]
     AnswerTooLong,
+    /// A read's response exceeds the size limit, which no setting raises.
+    #[error(
+        "the response of {bytes} bytes exceeds the limit of {max} for a read: return the result in pages"
+    )]
+    ReadTooLong {
+        /// The size of the encoded response.
+        bytes: usize,
+        /// The limit.
+        max: usize,
+    },
     /// The response cannot be decoded: it is from a different release or application, or its encoding would have changed it.
     #[error("the response cannot be decoded: {0}")]
     AnswerUnreadable(String),
@@ -144,6 +154,7 @@ impl From<RequestError> for WriteError {
             RequestError::SessionLost => Self::Unknown(Reason::Forgotten),
             RequestError::Superseded => Self::Unknown(Reason::Superseded),
             RequestError::Full => Self::NotApplied(Reason::Full),
+            RequestError::NotUpgraded => Self::NotApplied(Reason::NotUpgraded { members: Vec::new() }),
             RequestError::Refused => Self::NotApplied(Reason::Refused),
         }
     }

@@ -1,5 +1,6 @@
 //! The client for online membership changes.
 
+mod address_check;
 mod probe;
 mod recovery;
 
@@ -11,6 +12,7 @@ use std::time::Duration;
 use electrode::MEMBERS_MAX;
 use electrode::types::ReplicaId;
 
+use self::address_check::{AddressCheck, Intent};
 use self::probe::MemberProbe;
 use super::local_listeners::Candidates;
 use super::session::{Group, random_id};
@@ -208,7 +210,7 @@ impl Membership {
             && self.group.active().iter().any(|member| !probe.responders.contains_key(&member))
         {
             let before = probe.responders.len();
-            self.poll_members(&mut probe, None, |_| ())?;
+            self.poll_members(&mut probe, None, |_, _| ())?;
             if probe.responders.len() > before {
                 deadline = ambient::now() + STRAGGLER_TIMEOUT;
             }
@@ -216,16 +218,17 @@ impl Membership {
         Ok(probe.members())
     }
 
-    /// Adds a learner, which replicates the log but does not vote. `member` is the next unused index.
-    ///
-    /// This is the same request as [`Self::move_to`], so the index of a stopped member moves that member.
+    /// Adds a learner, which replicates the log but does not vote. `member` is the next unused index, or that of a stopped
+    /// learner, whose index then goes to the new address. If the member is at `address` already, nothing changes, even
+    /// if it has become a voter since.
     ///
     /// # Errors
     ///
-    /// As for [`Self::promote`].
+    /// [`MembershipError::Refused`] if the index belongs to a voter or a running learner at another address. Otherwise as
+    /// for [`Self::promote`].
     #[doc(alias = "add_member")]
     pub fn add_learner(&mut self, member: usize, address: SocketAddr) -> Result<Change, MembershipError> {
-        self.move_to(member, address)
+        self.set_address(member, address, Intent::Add)
     }
 
     /// Promotes a learner to a voter, once it has caught up.
@@ -274,11 +277,10 @@ impl Membership {
     ///
     /// # Errors
     ///
-    /// Fails if the change is refused, no leader responds, or the socket fails. After
-    /// [`MembershipError::TimedOut`], the change may still complete.
+    /// [`MembershipError::Refused`] if there is no such member. Otherwise as for [`Self::promote`].
     #[doc(alias = "set_address", alias = "update_member")]
     pub fn move_to(&mut self, member: usize, address: SocketAddr) -> Result<Change, MembershipError> {
-        self.request(Step::Move { member: id(member)?, to: address, dry_run: self.dry_run })
+        self.set_address(member, address, Intent::Move)
     }
 
     /// Removes a member for good, after demoting it if it votes. It then gets no traffic and holds back neither log compaction nor
@@ -327,26 +329,52 @@ impl Membership {
         self.request(Step::Vote { member: id(member)?, votes, dry_run: self.dry_run })
     }
 
+    fn set_address(
+        &mut self,
+        member: usize,
+        to: SocketAddr,
+        intent: Intent,
+    ) -> Result<Change, MembershipError> {
+        let member = id(member)?;
+        let check = AddressCheck::new(intent, member, to);
+        self.request_checked(Step::Move { member, to, dry_run: self.dry_run }, Some(check))
+    }
+
     fn request(&mut self, step: Step) -> Result<Change, MembershipError> {
+        self.request_checked(step, None)
+    }
+
+    fn request_checked(
+        &mut self,
+        step: Step,
+        check: Option<AddressCheck>,
+    ) -> Result<Change, MembershipError> {
         let (start, mut waiting_for, mut reported_no_leader) = (ambient::now(), None, false);
         let timeout = if self.dry_run { self.timeout.min(2 * RESPONSE_TIMEOUT) } else { self.timeout };
         let mut probe = MemberProbe::new(&self.group);
+        probe.check = check;
         let (nonce, mut reported_at) = (probe.nonce, ambient::now());
         while ambient::elapsed(start) < timeout {
-            let mut status = None;
+            let (mut status, mut leader) = (None, None);
             // Only the leader acts on the request. The other members supply its address.
-            self.poll_members(&mut probe, Some(step), |packet| match packet {
+            self.poll_members(&mut probe, Some(step), |packet, from| match packet {
                 // The reply to a membership change; `status` is its status.
                 Packet::ChangeReply(reply)
                     if reply.nonce == nonce && reply.status != ChangeStatus::NotLeader =>
                 {
-                    status = Some((reply.status, reply.text.to_owned()));
+                    (status, leader) = (Some((reply.status, reply.text.to_owned())), Some(from));
                 }
                 _ => {}
             })?;
+            let objection = leader.and_then(|leader| probe.objection_of(leader));
             match status {
                 Some((ChangeStatus::Done, _)) => return Ok(Change::Done),
-                Some((ChangeStatus::Possible, _)) => return Ok(Change::Possible),
+                Some(_) if objection.is_some() => {
+                    return Err(MembershipError::Refused(objection.unwrap_or_default()));
+                }
+                Some((ChangeStatus::Possible, _)) if self.dry_run => return Ok(Change::Possible),
+                // This responds to the dry run of an objection that has ended.
+                Some((ChangeStatus::Possible, _)) => {}
                 Some((ChangeStatus::Refused, text)) => return Err(MembershipError::Refused(text)),
                 Some((_, text)) if waiting_for.as_ref() != Some(&text) => {
                     let without_digits = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
@@ -379,7 +407,7 @@ impl Membership {
         &self,
         probe: &mut MemberProbe,
         step: Option<Step>,
-        mut on_packet: impl FnMut(Packet<'_>),
+        mut on_packet: impl FnMut(Packet<'_>, SocketAddr),
     ) -> io::Result<()> {
         let (mut packet, mut buffer) = (Vec::new(), [0; 2048]);
         for member in self.group.active().iter() {
@@ -397,7 +425,7 @@ impl Membership {
             match self.group.parse(datagram) {
                 Some(Packet::MemberList(list)) => probe.on_member_list(&list, from),
                 Some(Packet::AdminResponse(response)) => probe.on_inspected(&response),
-                Some(other) => on_packet(other),
+                Some(other) => on_packet(other, from),
                 None => {}
             }
         }

@@ -77,7 +77,7 @@ pub(crate) struct Pending {
     /// Packets of in-process clients that manage their own sessions, each tagged with its client's index.
     pub packets: Packets,
     notified: bool,
-    /// Why the consumer has stopped.
+    /// Why the consumer stops, or has stopped.
     closed: Option<String>,
 }
 
@@ -103,7 +103,6 @@ impl Queue {
         self.doorbell.ring();
     }
 
-    #[cfg(feature = "simulation")]
     pub(crate) fn has_requests(&self) -> bool {
         !self.pending().requests.is_empty()
     }
@@ -182,9 +181,14 @@ impl Queue {
         std::mem::take(&mut self.pending().requests)
     }
 
+    /// Fails all later requests. The consumer still takes those that are queued.
+    pub(crate) fn refuse_new(&self, reason: &str) {
+        self.pending().closed.get_or_insert_with(|| reason.to_owned());
+    }
+
     /// Fails the queued requests and all later ones.
     pub(crate) fn close(&self, reason: &str) {
-        self.pending().closed.get_or_insert_with(|| reason.to_owned());
+        self.refuse_new(reason);
         for request in self.steal() {
             let _ = request.responder.send((Err(not_started(reason)), None));
         }

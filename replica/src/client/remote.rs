@@ -24,6 +24,9 @@ use crate::machine::RequestKind;
 ///
 /// The handle can be cloned and shared. Dropping the last one stops its background thread.
 ///
+/// The client follows changes of its key file within 200 ms, so it outlives a key rotation. While the file is unusable, it keeps
+/// its key and emits a `tracing` warning.
+///
 /// If members have host names, load the group with [`Group::load_partial`], so that the client starts although some or all names
 /// do not resolve. It resolves them again when requests time out. If the names then lead to
 /// another cluster, the writes in flight fail as [`WriteError::Unknown`], and later calls go to that cluster.
@@ -94,8 +97,7 @@ impl<A: Api> Client<A> {
     ///
     /// # Errors
     ///
-    /// As for `write`. The reason is [`Reason::Superseded`] for an outdated ticket, and [`Reason::Forgotten`]
-    /// for an evicted session.
+    /// As for `write`, but a refusal such as [`Reason::Full`] is `Unknown` too. [`Ticket`] says what to do for each reason.
     ///
     /// # Cancel safety
     ///

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::queue::Queue;
 use super::{Call, Reason, Ticket, WriteError};
 use crate::app::api::{self, Api};
+use crate::core::large::RESULT_BYTES_MAX;
 use crate::machine::{RequestKind, catch_app_panic, no_response};
 
 /// Submits a write. With a ticket, it is applied at most once even across restarts of the caller.
@@ -59,7 +60,10 @@ pub(super) fn check_response(response: &[u8]) -> Result<(), Reason> {
     match no_response::replaced(response) {
         None => Ok(()),
         Some([]) => Err(Reason::AnswerTooLong),
-        Some(_) => Err(Reason::AnswerUnreadable(crate::packed::SOME_NULL.into())),
+        Some(replaced) => Err(match no_response::read_bytes(replaced) {
+            Some(bytes) => Reason::ReadTooLong { bytes, max: RESULT_BYTES_MAX },
+            None => Reason::AnswerUnreadable(crate::packed::SOME_NULL.into()),
+        }),
     }
 }
 

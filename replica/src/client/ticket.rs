@@ -16,9 +16,12 @@ use crate::wire::message::READ;
 /// |---|---|
 /// | `Superseded` | Continue with the latest ticket. The session has applied a later one. |
 /// | `Forgotten` | Check in your state whether an earlier attempt was applied, and open a new session. |
-/// | any other | Repeat the write. The ticket is still valid. |
+/// | `Full`, `NotUpgraded`, `Refused` | The leader has refused this attempt, and refuses a repetition too. Remove the cause first: delete data, or upgrade the members. Or give up. |
+/// | `Stopped` | Repeat the write through another node or a client. |
+/// | any other, such as a timeout | Repeat the write. |
 ///
-/// A refusal by the leader is `Unknown` too, because you may have sent the same ticket before a crash.
+/// A refusal is `Unknown` because an earlier copy, perhaps from before a crash, may still be applied. To give up, open a
+/// new session. **Never send another command with the same ticket**: it could get the response of the first.
 #[doc(alias = "idempotency key")]
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "Written")]

@@ -13,8 +13,8 @@ use super::hosts::{self, Resolver};
 use super::{
     Batching, ConfigError, Durability, HostNames, LOG_BYTES_MAX, LOG_SLOTS_DEFAULT, LOG_SLOTS_MAX,
     LOSS_WINDOW_MS, LogLevel, MTU_DEFAULT, MTU_MAX, OffloadChoice, PAYLOAD_BYTES_MAX_DEFAULT,
-    PAYLOAD_BYTES_MAX_IPV6, PAYLOAD_BYTES_MIN, QUORUM_WINDOW_DEFAULT, STATE_BYTES_MIN, Timeouts, line_of,
-    slot_bytes,
+    PAYLOAD_BYTES_MAX_IPV6, PAYLOAD_BYTES_MIN, QUORUM_WINDOW_DEFAULT, SNAPSHOT_LOG_BYTES_MIN,
+    STATE_BYTES_MIN, Timeouts, line_of, slot_bytes,
 };
 use crate::config::text::{find_invisible, has_invisible};
 use electrode::internal::abi;
@@ -40,6 +40,7 @@ struct RawConfig {
     #[serde(default)]
     log_level: LogLevel,
     state_bytes_max: Option<Spanned<u64>>,
+    snapshot_log_bytes: Option<Spanned<u64>>,
     loss_window_ms: Option<Spanned<u64>>,
     #[serde(default)]
     client_path: bool,
@@ -92,6 +93,11 @@ pub(super) fn parse(text: &str, resolver: &mut Resolver<'_>) -> Result<Group, Co
     let rule = format!("at least {STATE_BYTES_MIN}");
     let state_bytes_max =
         checked_number(text, "state_bytes_max", &raw.state_bytes_max, &rule, |n| n >= STATE_BYTES_MIN)?;
+    let rule = format!("at least {SNAPSHOT_LOG_BYTES_MIN}");
+    let snapshot_log_bytes =
+        checked_number(text, "snapshot_log_bytes", &raw.snapshot_log_bytes, &rule, |n| {
+            n >= SNAPSHOT_LOG_BYTES_MIN
+        })?;
     let rule = format!("{} to {} milliseconds", LOSS_WINDOW_MS.start(), LOSS_WINDOW_MS.end());
     let ms = checked_number(text, "loss_window_ms", &raw.loss_window_ms, &rule, |ms| {
         LOSS_WINDOW_MS.contains(&ms)
@@ -109,6 +115,7 @@ pub(super) fn parse(text: &str, resolver: &mut Resolver<'_>) -> Result<Group, Co
     let group = Group {
         listen_addresses: listen_addresses(text, raw.replicas.get_ref(), &group.replicas)?,
         state_bytes_max,
+        snapshot_log_bytes,
         loss_window: ms.map(Duration::from_millis),
         client_path: raw.client_path,
         adaptive_sync,
@@ -503,6 +510,9 @@ pub(super) fn write(config: &Group) -> String {
     let safety = safety_settings(config);
     let limits = [
         config.state_bytes_max.map(|bytes| format!("state_bytes_max = {bytes}\n")),
+        config
+            .snapshot_log_bytes
+            .map(|bytes| format!("snapshot_log_bytes = {}\n", bytes.max(SNAPSHOT_LOG_BYTES_MIN))),
         config.loss_window.map(|window| format!("loss_window_ms = {}\n", window.as_millis())),
         config.client_path.then(|| "client_path = true\n".into()),
         (!config.adaptive_sync).then(|| "adaptive_sync = false\n".into()),

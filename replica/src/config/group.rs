@@ -80,6 +80,10 @@ pub struct Group {
     pub protected: bool,
     /// The log level, for programs that take it from this file.
     pub log_level: LogLevel,
+    /// A member stores a snapshot whenever it has logged this many bytes since the last one. Values below 64 KiB count as 64 KiB.
+    /// With the default, `None`, the log must exceed both the last snapshot and 64 MiB, or 8 MiB for a state on disk.
+    #[doc(alias = "snapshot_policy", alias = "snapshot threshold")]
+    pub snapshot_log_bytes: Option<u64>,
     /// The limit on the state's size. It applies only to the member that is started with this configuration.
     pub(crate) state_bytes_max: Option<u64>,
     pub(crate) loss_window: Option<Duration>,
@@ -132,6 +136,7 @@ impl Group {
             client_key_file: None,
             protected: true,
             log_level: LogLevel::Info,
+            snapshot_log_bytes: None,
             state_bytes_max: None,
             loss_window: None,
             client_path: false,

@@ -72,7 +72,7 @@ pub(crate) use durability::{SyncPolicy, SyncStatus};
 pub(crate) use events::{EventFields, MachineCall, ReplicaEvent, ViewChangeReason};
 pub(crate) use executor::MachineLoad;
 pub(crate) use executor::{Job, PinnedState, hang_timeout_ns};
-pub(crate) use membership::{ChangeProgress, WaitReason};
+pub(crate) use membership::{ChangeProgress, ChangeRejection, WaitReason};
 pub(crate) use meta::{ReplicaMeta, is_replacement};
 pub(crate) use normal::LogClaim;
 pub(crate) use read::CacheFill;

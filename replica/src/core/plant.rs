@@ -153,6 +153,7 @@ plants! {
     O38, SyncOmitsClusterId, "M15", "with --operator: the response to a sync request does not name its cluster";
     O39, BootstrapFlagIgnoredAtRestart, "D31", "with --operator: a leftover bootstrap flag does not stop a restart";
     O40, JoinBootstrapsWithoutMark, "D31", "with --operator: members that join with empty directories form a group without a mark";
+    O41, StopAbandonsCalls, "W5", "with --operator: a planned stop does not wait for the node's calls";
     P31, ReadReusesEarlierConfirmation, "L9", "unit test only: the leader confirms a read with a query that was sent before it arrived";
     P32, ReadBeforeInheritedOpsApply, "L9", "a new leader serves reads before it has applied an op of its own view";
     P33, LearnerConfirmsReads, "L9", "unit test only: a learner's response to a query counts toward the quorum";
@@ -244,7 +245,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 122);
+        assert_eq!(PlantedBug::ALL.len(), 123);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

@@ -4,8 +4,21 @@
 /// No MessagePack or JSON value starts with its first byte, so a typed client of an earlier release reports an error too.
 const PREFIX: &[u8] = b"\xc1electrode: no response\xc1";
 
-/// Stands in for a response that exceeds its size limit.
+/// Stands in for a write's response that exceeds its size limit.
 pub(crate) const TOO_LONG: &[u8] = PREFIX;
+
+/// Follows the prefix, before the size of a read's response. No response that an encoding has changed starts with it.
+const SIZE_MARKER: &[u8] = b"\xc1";
+
+/// Stands in for a read's response of `bytes`, which exceeds the limit.
+pub(crate) fn read_too_long(bytes: usize) -> Vec<u8> {
+    [PREFIX, SIZE_MARKER, &(bytes as u64).to_le_bytes()].concat()
+}
+
+/// Returns the size that [`read_too_long`] has recorded, given the result of [`replaced`].
+pub(crate) fn read_bytes(replaced: &[u8]) -> Option<usize> {
+    u64::from_le_bytes(replaced.strip_prefix(SIZE_MARKER)?.try_into().ok()?).try_into().ok()
+}
 
 /// Stands in for a response that its encoding has changed.
 pub(crate) fn instead_of(changed: &[u8]) -> Vec<u8> {

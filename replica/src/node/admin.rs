@@ -24,6 +24,8 @@ use crate::client::{Call, session};
 use crate::config::Durability;
 use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::node::driver::leadership_transfer::TransferError;
+use crate::node::driver::shutdown::STOP_REQUESTED;
+use crate::node::driver::snapshots::SnapshotError;
 use crate::node::runtime::Command;
 use crate::node::runtime::watchdog::Timers;
 use crate::node::settings::ReloadError;
@@ -32,7 +34,7 @@ use crate::util::lock;
 /// The pause between two rounds of [`Admin::prepare_stop`].
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Reloads a node, transfers its leadership and stops it. The handle is cheap to clone and does not keep the node alive.
+/// Reloads a node, takes its snapshots, transfers its leadership and stops it. The handle is cheap to clone and does not keep the node alive.
 #[derive(Clone, Debug)]
 pub struct Admin {
     pub(super) commands: Sender<Command>,
@@ -65,6 +67,19 @@ impl Admin {
     /// Dropping the call does not cancel a transfer that has begun.
     pub fn transfer_leadership(&self, to: Option<u8>) -> Call<u8, TransferError> {
         self.call(move |reply| Command::Transfer(to, reply), |_| TransferError::Interrupted)
+    }
+
+    /// Stores a snapshot of this member's state now, in place of its log so far, and returns the snapshot's op. That is at
+    /// least the op that the member had applied when the call began. If the stored snapshot is that recent, nothing is written.
+    /// A member that has applied no op returns 0.
+    ///
+    /// There is no timeout. Dropping the call does not cancel a snapshot that has begun.
+    ///
+    /// # Errors
+    /// [`SnapshotError::NoSpace`] unless the volume has room for the snapshot beside the space that the log needs.
+    #[doc(alias = "compact", alias = "checkpoint", alias = "trigger")]
+    pub fn take_snapshot(&self) -> Call<u64, SnapshotError> {
+        self.call(Command::Snapshot, |_| SnapshotError::Stopped)
     }
 
     /// Announces a planned stop, and blocks until this node is safe to stop. Stop the node afterwards,
@@ -152,10 +167,11 @@ impl Admin {
     /// Starts a [graceful stop](crate::RawNode::stop) without waiting for it.
     pub fn request_stop(&self) {
         *lock(&self.leaving) = Leaving::Now;
+        self.queue.refuse_new(STOP_REQUESTED);
         self.send(Command::Stop);
     }
 
-    /// Like [`Self::request_stop`], but skips the leadership transfer, or cuts it short.
+    /// Like [`Self::request_stop`], but waits neither for the calls in flight nor for a leadership transfer.
     pub fn abort(&self) {
         self.send(Command::Abort);
     }

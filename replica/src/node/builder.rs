@@ -204,6 +204,16 @@ impl<N> Builder<N> {
 
     /// Adjusts the endpoint's configuration, such as its backend, hook or interface. The node sets the
     /// members, group and incarnation itself.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use electrode_replica::{Backend, Builder, RawNode};
+    ///
+    /// fn require_ebpf(builder: Builder<RawNode>) -> Builder<RawNode> {
+    ///     builder.endpoint(|config| config.backend = Backend::Ebpf)
+    /// }
+    /// ```
     #[must_use]
     pub fn endpoint(mut self, change: impl FnOnce(&mut EndpointConfig) + Send + 'static) -> Self {
         self.open.endpoint = Some(Box::new(change));

@@ -22,9 +22,11 @@ mod read_cache;
 mod reload;
 mod room;
 mod run;
+pub(super) mod shutdown;
 mod sleep;
 #[cfg(feature = "simulation")]
 mod slow_machine;
+pub(super) mod snapshots;
 pub(super) mod standby;
 mod status;
 mod tasks;
@@ -58,6 +60,7 @@ use self::persistence::{EventSink, Persistence};
 use self::read_cache::ReadCache;
 use self::reload::Reloader;
 use self::sleep::SleepPlanner;
+use self::snapshots::SnapshotError;
 use self::tasks::Tasks;
 pub(super) use self::tasks::{LocalState, Task};
 use self::timer::StepTimer;
@@ -246,9 +249,9 @@ impl Driver {
     }
 
     /// Takes the pending local calls and tasks, so that they can be failed once the cause of the stop is known.
-    pub(super) fn take_pending_calls(&mut self) -> (Option<Local>, Tasks) {
+    pub(super) fn take_pending_calls(&mut self) -> impl Sized + use<> {
         self.events.callback = None;
-        (self.local.take(), std::mem::take(&mut self.tasks))
+        (self.local.take(), std::mem::take(&mut self.tasks), std::mem::take(&mut self.persistence.snapshots))
     }
 
     pub(super) fn on_read_failed(&mut self, cause: &str) {
@@ -431,6 +434,7 @@ impl Driver {
         if self.persistence.storage.take_snapshot_overflow() {
             self.replica.on_snapshot_discarded();
             self.persistence.has_snapshot_overflow = true;
+            self.persistence.snapshots.fail_requests(&SnapshotError::NoSpace);
         }
         if let Some(reason) = failure.or_else(|| self.persistence.storage.snapshot_failure()) {
             self.replica.on_snapshot_fault(now, None);
@@ -438,6 +442,7 @@ impl Driver {
                 "cannot create a snapshot: {reason}; this replica cannot serve state transfers or compact \
                  its log on disk"
             ));
+            self.persistence.snapshots.fail_requests(&SnapshotError::Failed(reason));
         }
         Ok(events)
     }

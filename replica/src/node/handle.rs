@@ -90,8 +90,7 @@ impl<A: Api> Node<A> {
     ///
     /// # Errors
     ///
-    /// As for `write`. The reason is [`Reason::Superseded`] for an outdated ticket, and [`Reason::Forgotten`]
-    /// for an evicted session.
+    /// As for `write`, but a refusal such as [`Reason::Full`] is `Unknown` too. [`Ticket`] says what to do for each reason.
     ///
     /// # Cancel safety
     ///
@@ -165,7 +164,7 @@ impl<A: Api> Node<A> {
 }
 
 impl<A> Node<A> {
-    /// Returns the node's current status.
+    /// Returns the node's current status at once. [`Probes::status`] adds the commit number, the members and the snapshot.
     pub fn status(&self) -> Status {
         self.raw.status()
     }
@@ -201,12 +200,12 @@ impl<A> Node<A> {
         self.raw.join()
     }
 
-    /// Returns the handle for reloads, leadership transfer and planned stops.
+    /// Returns the handle for reloads, snapshots, leadership transfer and planned stops.
     pub fn admin(&self) -> &Admin {
         self.raw.admin()
     }
 
-    /// Returns the handle for health, metrics and the safe-to-stop check.
+    /// Returns the handle for health, metrics, the detailed status and the safe-to-stop check.
     pub fn probes(&self) -> &Probes {
         self.raw.probes()
     }
@@ -354,7 +353,7 @@ impl RawNode {
         self.0.admin.read_local(query)
     }
 
-    /// Returns the node's current status.
+    /// Returns the node's current status at once. [`Probes::status`] adds the commit number, the members and the snapshot.
     pub fn status(&self) -> Status {
         self.0.watch.current()
     }
@@ -377,8 +376,13 @@ impl RawNode {
 
     /// Shuts this member down, even if other handles exist, and waits until its resources are released.
     ///
-    /// A leader first transfers leadership. That usually takes milliseconds, and at most as long as an
-    /// election. Dropping the last handle does not wait for the transfer. If the state machine hangs, its thread is detached.
+    /// The node takes no new writes, linearizable reads or syncs, and no [`Writer::send`] that still waits for capacity. They fail
+    /// with [`Reason::Stopped`], a write as `NotApplied` and a write with a ticket as
+    /// `Unknown`. Earlier calls have ten leader timeouts to complete. A write that is still queued after half of that time
+    /// fails as `NotApplied`, and one that is still in flight at its end as `Unknown`.
+    ///
+    /// A leader then transfers leadership. That usually takes milliseconds, and at most as long as an election.
+    /// Dropping the last handle waits neither for calls nor for the transfer. If the state machine hangs, its thread is detached.
     /// The call waits up to 100 leader timeouts for anything else that is blocked.
     ///
     /// It does not check whether the group can spare this member, so call [`Admin::prepare_stop`] first.
@@ -389,7 +393,8 @@ impl RawNode {
     ///
     /// # Cancel safety
     ///
-    /// The shutdown starts at the first poll, and continues if the call is dropped.
+    /// The shutdown starts at the first poll, and continues if the call is dropped. If the call held the last handle, dropping
+    /// it ends the wait for the calls in flight and for the transfer.
     #[doc(alias = "shutdown", alias = "leadership transfer")]
     pub fn stop(self) -> Call<(), Arc<Stopped>> {
         Call::new(async move {
@@ -409,12 +414,12 @@ impl RawNode {
         })
     }
 
-    /// Returns the handle for reloads, leadership transfer and planned stops.
+    /// Returns the handle for reloads, snapshots, leadership transfer and planned stops.
     pub fn admin(&self) -> &Admin {
         &self.0.admin
     }
 
-    /// Returns the handle for health, metrics and the safe-to-stop check.
+    /// Returns the handle for health, metrics, the detailed status and the safe-to-stop check.
     pub fn probes(&self) -> &Probes {
         &self.0.admin.probes
     }
@@ -442,6 +447,8 @@ impl<A: Api> Node<A> {
     ///
     /// `check` may skip states, because it runs once for all commands that are applied together. After a restart, it first runs when
     /// the state is loaded. There is no timeout: drop the call to stop waiting.
+    ///
+    /// Each waiting call delays the node's writes. For many observers, wait once per process, and pass the result on.
     ///
     /// # Errors
     ///

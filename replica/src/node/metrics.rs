@@ -2,18 +2,20 @@
 
 pub(super) mod negotiation;
 mod openmetrics;
+pub(super) mod status;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
+use self::status::{MemberStatus, SnapshotStatus};
 use crate::client::status_report::StatusReport;
 use crate::core::MachineLoad;
 use crate::core::reply_counters::ReplyCounters;
 use crate::core::stages::Stages;
 use crate::util::lock;
 
-/// A member's state at one moment, from which its health and its metrics are derived.
+/// A member's state at one moment, from which its health, its metrics and its detailed status are derived.
 #[derive(Clone, Debug)]
 pub(super) struct Sample {
     /// The contents of a status reply.
@@ -24,7 +26,9 @@ pub(super) struct Sample {
     pub replies: ReplyCounters,
     /// How busy the state machine is.
     pub machine: MachineLoad,
-    pub members: Vec<MemberSample>,
+    pub members: Vec<MemberStatus>,
+    pub snapshot: Option<SnapshotStatus>,
+    pub snapshots_stored: u64,
     pub voters: u64,
     pub has_quorum: bool,
     pub leader_failures: u64,
@@ -40,13 +44,6 @@ impl Sample {
         let is_healthy = !self.machine.is_hung && !self.machine.is_failing;
         is_healthy && !self.report.status.node.cut_off && self.unready_reason.is_none()
     }
-}
-
-#[derive(Clone, Debug, Default)]
-pub(super) struct MemberSample {
-    /// The number of ops that the member has not acknowledged. It is `None` on a follower, and for the leader itself.
-    pub lag_ops: Option<u64>,
-    pub is_unreachable: bool,
 }
 
 #[derive(Clone, Debug)]

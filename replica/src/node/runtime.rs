@@ -20,7 +20,9 @@ use crate::machine::panic_message;
 use crate::node::app_thread::AppThread;
 use crate::node::driver::Driver;
 use crate::node::driver::Task;
-use crate::node::driver::leadership_transfer::{POLL_INTERVAL, Shutdown, Transfer, TransferError};
+use crate::node::driver::leadership_transfer::{POLL_INTERVAL, Transfer, TransferError};
+use crate::node::driver::shutdown::{STOP_REQUESTED, Shutdown};
+use crate::node::driver::snapshots::SnapshotError;
 use crate::node::driver::standby::LoopExit;
 use crate::node::driver::watch::{Role, Status, Stopped};
 use crate::node::settings::ReloadError;
@@ -43,6 +45,7 @@ pub(crate) enum Command {
     ReadFailed(String),
     Warn(String),
     Transfer(Option<u8>, Reply<u8, TransferError>),
+    Snapshot(Reply<u64, SnapshotError>),
     Stop,
     Abort,
 }
@@ -141,7 +144,7 @@ fn close(
 }
 
 fn publish_stop(stopped: Option<Stopped>, status: &watch::Sender<Status>, watchdog: &mut Watchdog) {
-    let reason = stopped.as_ref().map_or_else(|| "shutdown was requested".to_owned(), ToString::to_string);
+    let reason = stopped.as_ref().map_or_else(|| STOP_REQUESTED.to_owned(), ToString::to_string);
     stopped.iter().for_each(|cause| watchdog.report_stop(cause));
     status.send_modify(|status| {
         (status.role, status.leader, status.quorum) = (Role::Stopped, None, false);
@@ -171,9 +174,10 @@ impl Control {
                     Ok(transfer) => self.transfer = Some((transfer, reply)),
                     Err(error) => _ = reply.send(Err(error)),
                 },
+                Command::Snapshot(reply) => driver.request_snapshot(reply),
                 Command::ReadFailed(cause) => driver.on_read_failed(&cause),
                 Command::Warn(text) => driver.warn(&text),
-                Command::Stop => _ = self.shutdown.get_or_insert(Shutdown::new(driver)),
+                Command::Stop => _ = self.shutdown.get_or_insert_with(Shutdown::new),
                 Command::Abort => return None,
             }
         }

@@ -1,5 +1,5 @@
 //! Reloads cluster.toml while a member runs: new members, peers' addresses, timeouts, batching, the state
-//! limit and the log level.
+//! limit, the snapshot threshold and the log level.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -203,6 +203,10 @@ impl SettingsSource {
         }
         if new.log_level != self.current.log_level {
             changes.push(new.log_level.to_toml_line());
+        }
+        if new.snapshot_log_bytes != self.current.snapshot_log_bytes {
+            let bytes = new.snapshot_log_bytes.map_or("the default".into(), |bytes| bytes.to_string());
+            changes.push(format!("snapshot_log_bytes = {bytes}"));
         }
         match new.state_bytes_max {
             Some(bytes) if self.current.state_bytes_max != Some(bytes) => {

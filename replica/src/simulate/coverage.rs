@@ -34,6 +34,10 @@ pub enum Case {
     ReadOfGivenUpWrite,
     /// A restored cluster.toml still has an outdated address of a follower when the final checks start.
     OutdatedFollowerAddress,
+    /// The operator adds a learner with the index of a voter.
+    AddedTakenIndex,
+    /// A member stores a snapshot that its application has requested.
+    RequestedSnapshot,
     /// A state transfer replaces a state machine's lost files before the next probe.
     TransferOverLostFiles,
 }

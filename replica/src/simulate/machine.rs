@@ -208,8 +208,8 @@ pub(super) struct Machine {
     pub incarnation: u32,
     /// The number of side effects after which the process is killed.
     pub kill_countdown: Option<u32>,
-    /// The process was asked to shut down.
-    pub is_stopping: bool,
+    /// When the process was asked to shut down.
+    pub stopping_since: Option<u64>,
     /// The process was killed while preempted.
     pub kill_pending: bool,
     /// The process is paused until this time.
@@ -277,7 +277,7 @@ impl Machine {
             is_saving: false,
             incarnation: 0,
             kill_countdown: None,
-            is_stopping: false,
+            stopping_since: None,
             kill_pending: false,
             paused_until: 0,
             syncing_until: 0,
@@ -325,7 +325,7 @@ impl Machine {
 
     /// Returns whether the process is dead or about to die.
     pub(super) fn is_down_or_dying(&self) -> bool {
-        let is_dying = self.kill_pending || self.kill_countdown.is_some() || self.is_stopping;
+        let is_dying = self.kill_pending || self.kill_countdown.is_some() || self.stopping_since.is_some();
         is_dying || self.admin.is_none()
     }
 

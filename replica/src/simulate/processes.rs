@@ -61,7 +61,7 @@ impl World {
     pub(super) fn request_stop(&mut self, node: usize) {
         let Some(admin) = &self.nodes[node].admin else { return self.kill(node) };
         admin.request_stop();
-        self.nodes[node].is_stopping = true;
+        self.nodes[node].stopping_since.get_or_insert(self.now);
         self.wake(node, self.now);
     }
 
@@ -84,7 +84,7 @@ impl World {
         }
         (machine.process, machine.control, machine.admin, machine.watchdog) =
             (Process::Dead, None, None, None);
-        (machine.kill_pending, machine.kill_countdown, machine.is_stopping) = (false, None, false);
+        (machine.kill_pending, machine.kill_countdown, machine.stopping_since) = (false, None, None);
         (machine.doorbell_armed, machine.wake_at) = (false, u64::MAX);
         machine.inbox.clear();
         let (start, restart) = (machine.starts, machine.restart);
@@ -357,6 +357,17 @@ fn step_driver(shared: &Shared, node: usize, mut driver: Box<Driver>) {
                 stepper.sync_background();
             }
             trace!(world, "r{node} has shut down");
+            // This is half of the node's limit, because its clock may run fast.
+            let patience_ns = 5 * driver.replica().config().leader_timeout_ns;
+            if driver.has_open_calls()
+                && world.nodes[node].stopping_since > world.now.checked_sub(patience_ns)
+            {
+                world.report(Err(Violation::new(
+                    "C24",
+                    node,
+                    "stops early, although it has calls in flight",
+                )));
+            }
             world.nodes[node].watchdog.iter().for_each(|watchdog| watchdog.close("shutdown was requested"));
             world.on_death(node);
         }

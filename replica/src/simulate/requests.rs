@@ -156,7 +156,7 @@ impl World {
                 if matches!(error.clone().into(), crate::WriteError::NotApplied(_)) {
                     self.on_not_applied(index);
                 }
-                if !matches!(error, RequestError::Full | RequestError::Refused) {
+                if !matches!(error, RequestError::Full | RequestError::NotUpgraded | RequestError::Refused) {
                     let target = self.rng.usize(0..self.profile.members);
                     self.clients.all[index].session = self.clients.session(target);
                 }

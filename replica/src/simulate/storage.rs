@@ -287,6 +287,10 @@ impl Storage for WatchedStorage {
         self.inner.set_space_low(is_low);
     }
 
+    fn snapshot_bytes(&self) -> u64 {
+        self.inner.snapshot_bytes()
+    }
+
     fn is_snapshot_premature(&self) -> bool {
         self.inner.is_snapshot_premature()
     }

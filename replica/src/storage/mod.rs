@@ -183,6 +183,11 @@ pub trait Storage: Send {
         false
     }
 
+    /// Returns the size of the stored snapshot, or 0 if there is none.
+    fn snapshot_bytes(&self) -> u64 {
+        0
+    }
+
     /// Returns the progress. After a background error, this and all other calls fail (D5).
     fn poll(&mut self) -> Result<Progress, StorageError>;
 

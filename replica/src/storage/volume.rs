@@ -42,6 +42,8 @@ pub struct VolumeReport {
     pub(crate) last_segment_bytes: u64,
     /// The size of the newest snapshot.
     pub(crate) snapshot_bytes: u64,
+    /// The age of the oldest snapshot file. After a start, that is the one which was loaded.
+    pub(crate) snapshot_age: Option<Duration>,
     /// The size of the files that are not needed for long: all other snapshots, and unfinished metadata.
     pub(crate) transient_bytes: u64,
 }

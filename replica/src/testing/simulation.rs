@@ -48,6 +48,7 @@ type MakeWorkload<S> = dyn Fn(Vec<Invariant<S>>) -> Box<dyn Workload>;
 /// - the state machine panics, halts, rejects a request, or cannot restore its snapshot;
 /// - an [invariant](Self::invariant) does not hold.
 ///
+/// A write that the leader refuses because the state is full, or because it has not heard a member's feature level yet, is no failure.
 /// Encoded states are not compared, so a difference must show in a response or a digest; [`assert_deterministic`](super::assert_deterministic) compares them.
 /// Responses that depend on the time given to [`StateMachine::read_at_time`] are not checked.
 ///

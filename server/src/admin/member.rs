@@ -119,11 +119,6 @@ pub enum MemberError {
     /// No member has this index.
     #[error("there is no replica {id}: IDs are 0 to {}. Add a new one with `member add {members} ADDRESS`", members - 1)]
     NoSuchReplica { id: usize, members: usize },
-    /// The index for a new member is already in use.
-    #[error(
-        "replica {id} is at {address}: add a new member as replica {members}, or change this address with `member move`"
-    )]
-    Taken { id: usize, address: SocketAddr, members: usize },
     /// The old and the new replica are the same.
     #[error("replica {0} cannot replace itself")]
     Same(usize),
@@ -152,7 +147,7 @@ pub(crate) fn run(args: &MemberArgs) -> Result<(), AdminError> {
         MemberRequest::Add { id, address, learner } => _ = connection.add(id, address, !learner)?,
         MemberRequest::Remove { id } => _ = connection.set_voter(connection.check_id(id)?, false)?,
         MemberRequest::Move { id, address } => {
-            _ = connection.set_address(connection.check_id(id)?, address)?
+            _ = connection.set_address(connection.check_id(id)?, address, Membership::move_to)?
         }
         MemberRequest::Replace { old, new, .. } if old == new => return Err(MemberError::Same(old).into()),
         MemberRequest::Replace { old, new, address } => {
@@ -203,11 +198,7 @@ impl<'a> Connection<'a> {
 
     fn add(&mut self, id: usize, to: Option<SocketAddr>, as_voter: bool) -> Result<Change, MemberError> {
         let Some(to) = to else { return self.set_voter(self.check_id(id)?, true) };
-        let conflicts = |member: &&Member| member.address != to && (member.votes || member.answers);
-        if let Some(&Member { address, .. }) = self.members.get(id).filter(conflicts) {
-            return Err(MemberError::Taken { id, address, members: self.members.len() });
-        }
-        match self.set_address(id, to)? {
+        match self.set_address(id, to, Membership::add_learner)? {
             Change::Done if as_voter => self.set_voter(id, true),
             Change::Done if self.members.get(id).is_some_and(|member| member.votes) => {
                 println!("Replica {id} remains a voter until you run `member remove {id}`.");
@@ -231,9 +222,14 @@ impl<'a> Connection<'a> {
         Ok(self.warn_of_few_voters(id)?)
     }
 
-    fn set_address(&mut self, id: usize, address: SocketAddr) -> Result<Change, MemberError> {
+    fn set_address(
+        &mut self,
+        id: usize,
+        address: SocketAddr,
+        request: fn(&mut Membership, usize, SocketAddr) -> Result<Change, MembershipError>,
+    ) -> Result<Change, MemberError> {
         let unchanged = |source| MemberError::Unchanged { id, what: "was not assigned that address", source };
-        let change = self.group.move_to(id, address).map_err(unchanged)?;
+        let change = request(&mut self.group, id, address).map_err(unchanged)?;
         self.print_change(id, change, &format!("is at {address}"));
         if !self.args.dry_run {
             let start_hint = match self.members.get(id) {

@@ -340,7 +340,9 @@ impl Pipeline {
         let result = match self.remote.request_as(kind, command).await {
             Ok(result) => result,
             // The leader rejects the whole batch if it rejects one command.
-            Err(RequestError::Full | RequestError::Refused) if count > 1 => return self.batch_limit = 1,
+            Err(RequestError::Full | RequestError::NotUpgraded | RequestError::Refused) if count > 1 => {
+                return self.batch_limit = 1;
+            }
             Err(error) => return (0..count).for_each(|_| self.write_next(Err(&error), protocol, output)),
         };
         // Treat an unparsable result as `Invalid`, which always becomes an error reply.
@@ -401,7 +403,7 @@ fn error_text(error: &RequestError, remote: &Remote) -> String {
             Failure::OutOfMemory
         ),
         RequestError::Full => format!("OOM {}", Failure::OutOfMemory),
-        RequestError::Refused => UPGRADE_REQUIRED.to_owned(),
+        RequestError::NotUpgraded | RequestError::Refused => UPGRADE_REQUIRED.to_owned(),
     }
 }
 

@@ -70,6 +70,9 @@ pub(crate) fn membership(error: &MembershipError) -> &'static str {
         MembershipError::Refused(reason) if reason.ends_with("host of a replica") => {
             " (with `paxos-demo cluster`, pass a replica's `netns` from the ready file as --netns)"
         }
+        MembershipError::Refused(reason) if reason.ends_with("move this one") => {
+            " (use `paxos-demo member move`)"
+        }
         _ if error.to_string().contains("with its address") => " (use `paxos-demo member add ID ADDRESS`)",
         _ => "",
     }

@@ -93,7 +93,7 @@ impl Testbed {
     pub fn add_voter(&mut self) {
         let id = self.hosts.len();
         self.hosts.push(Host::new(self.dir.path().join(format!("host-{id}"))));
-        electrode_replica::Membership::connect(&self.config).unwrap().move_to(id, address(id)).unwrap();
+        electrode_replica::Membership::connect(&self.config).unwrap().add_learner(id, address(id)).unwrap();
         self.succeed(0, &["member", "save"]);
         self.config = electrode_replica::Group::load_partial(self.dir.path().join("cluster.toml")).unwrap();
         self.start(&[id], &["--bootstrap"]);

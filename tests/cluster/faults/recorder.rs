@@ -313,7 +313,7 @@ impl Run {
                 self.history.unknown += 1;
                 self.complete(i, None);
             }
-            Step::Failed(RequestError::Refused) => panic!("a request was refused as malformed"),
+            Step::Failed(error @ (RequestError::NotUpgraded | RequestError::Refused)) => panic!("{error}"),
             Step::Done => unreachable!("only a reply completes a request"),
         }
     }

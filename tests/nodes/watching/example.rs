@@ -1,15 +1,15 @@
-use std::collections::{BTreeMap, VecDeque};
-
-use electrode_replica::{App, At, Call, Node, Reason};
+use electrode_replica::{App, At, Node};
+use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 const EVENTS_MAX: usize = 1000;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Settings {
-    values: BTreeMap<String, String>,
+    values: OrdMap<String, String>,
     /// The latest changes, and the number of all changes so far.
-    events: VecDeque<(String, String)>,
+    events: Vector<(String, String)>,
     count: u64,
 }
 
@@ -32,21 +32,28 @@ impl App for Settings {
     }
 }
 
+/// Passes the changed state to all observers, until the node stops. Run this once per process.
+pub async fn publish(node: Node<Settings>, latest: watch::Sender<Settings>) {
+    let mut seen = 0;
+    while let Ok(state) = node.wait_until(move |state| (state.count != seen).then(|| state.clone())).await {
+        seen = state.count;
+        latest.send_replace(state);
+    }
+}
+
 #[derive(Debug, PartialEq)]
 pub enum Update {
     Changes(Vec<(String, String)>),
     /// The observer has missed some changes, and must replace its copy.
-    All(BTreeMap<String, String>),
+    All(OrdMap<String, String>),
 }
 
-/// Waits for the changes after `cursor`, which is 0 at first. Returns them with the next cursor.
-pub fn next_update(node: &Node<Settings>, cursor: u64) -> Call<(Update, u64), Reason> {
-    node.wait_until(move |state| {
-        let missed = state.count.checked_sub(cursor).filter(|missed| *missed > 0)?;
-        let update = match state.events.len().checked_sub(missed as usize) {
-            Some(seen) => Update::Changes(state.events.range(seen..).cloned().collect()),
-            None => Update::All(state.values.clone()),
-        };
-        Some((update, state.count))
-    })
+/// Waits for the changes after `cursor`, which is 0 at first. Returns them with the next cursor, unless the node has stopped.
+pub async fn next_update(latest: &mut watch::Receiver<Settings>, cursor: u64) -> Option<(Update, u64)> {
+    let state = latest.wait_for(|state| state.count > cursor).await.ok()?;
+    let update = match state.events.len().checked_sub((state.count - cursor) as usize) {
+        Some(seen) => Update::Changes(state.events.focus().narrow(seen..).into_iter().cloned().collect()),
+        None => Update::All(state.values.clone()),
+    };
+    Some((update, state.count))
 }

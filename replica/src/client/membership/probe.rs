@@ -10,6 +10,7 @@ use electrode::config::placeholder;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
 use super::Member;
+use super::address_check::AddressCheck;
 use crate::client::session::{Group, random_id};
 use crate::wire::message::{MemberList, MemberListRequest};
 use crate::wire::recovery::{Datagram, Request, Response, Step};
@@ -23,6 +24,7 @@ pub(super) struct MemberProbe {
     pub removed: ReplicaSet,
     versions: BTreeMap<ReplicaId, u8>,
     applied: u64,
+    pub check: Option<AddressCheck>,
     voters: ReplicaSet,
     addresses: Vec<SocketAddr>,
 }
@@ -45,7 +47,8 @@ impl MemberProbe {
     }
 
     /// Returns the request for a change, once the member has been inspected.
-    pub(crate) fn request(&self, to: ReplicaId, step: Step) -> Option<Vec<u8>> {
+    pub(crate) fn request(&mut self, to: ReplicaId, step: Step) -> Option<Vec<u8>> {
+        let step = self.check.as_mut().map_or(Some(step), |check| check.step_for(to, step))?;
         // `seen` echoes the member's incarnation and commit number, so that the request cannot be replayed later.
         self.member_states.get(&to).map(|seen| Request { nonce: self.nonce, seen: *seen, step }.encode())
     }
@@ -63,6 +66,7 @@ impl MemberProbe {
             return;
         }
         self.responders.insert(list.from, from);
+        self.check.iter_mut().for_each(|check| check.on_member_list(list));
         if list.applied < self.applied {
             return;
         }
@@ -88,6 +92,12 @@ impl MemberProbe {
                 None => self.addresses.push(reported),
             }
         }
+    }
+
+    /// Returns why the member at `address` must not make the change.
+    pub(super) fn objection_of(&self, address: SocketAddr) -> Option<String> {
+        let (member, _) = self.responders.iter().find(|(_, from)| **from == address)?;
+        self.check.as_ref()?.objection_of(*member)
     }
 
     pub(crate) fn members(&self) -> Vec<Member> {

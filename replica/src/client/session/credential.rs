@@ -1,17 +1,60 @@
 //! The client key, which authenticates or encrypts a client's datagrams.
 
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
 
 use electrode::auth::{Cipher, Key};
 use electrode::internal::abi::Header;
 use zerocopy::FromBytes;
 
+use crate::config::key_file::{KeyFile, KeyFileError};
 use crate::util::lock;
 
+/// A client that sends reads its key file again after this time.
+const RELOAD_INTERVAL: Duration = Duration::from_millis(100);
+
 #[derive(Debug)]
-enum Protection {
-    Tag(Key),
-    Encryption(Cipher),
+struct Protection {
+    key: Key,
+    /// `None` if the key only authenticates.
+    cipher: Option<Cipher>,
+    /// `None` in a member's process, where the node sets the key.
+    file: Option<Source>,
+}
+
+#[derive(Debug)]
+struct Source {
+    path: PathBuf,
+    read_at: Instant,
+    has_warned: bool,
+    /// The key of the last read.
+    last_key: Option<Key>,
+}
+
+impl Protection {
+    fn new(key: &Key, file: Option<Source>) -> Self {
+        Self { key: key.clone(), cipher: key.encrypts().then(|| Cipher::new(key)), file }
+    }
+
+    /// Replaces the key with the one that the file sends with. No earlier key is kept, so none can come back. A file that
+    /// is unusable changes nothing, because it may be in the middle of being copied.
+    fn follow_file(&mut self) {
+        let Some(file) = self.file.as_mut().filter(|file| file.read_at.elapsed() >= RELOAD_INTERVAL) else {
+            return;
+        };
+        let loaded = KeyFile::load(&file.path).map(|loaded| loaded.keys().sends_with().clone());
+        let has_warned = std::mem::replace(&mut file.has_warned, loaded.is_err());
+        let last_key = std::mem::replace(&mut file.last_key, loaded.as_ref().ok().cloned());
+        file.read_at = Instant::now();
+        match loaded {
+            // A file that lacks only its last line, `encrypt = true`, is valid. So only a second read ends the encryption.
+            Ok(key) if self.key.encrypts() && !key.encrypts() && last_key.as_ref() != Some(&key) => {}
+            Ok(key) if key != self.key => *self = Self::new(&key, self.file.take()),
+            Err(error) if !has_warned => tracing::warn!("{error}. The client keeps key {}", self.key.id()),
+            _ => {}
+        }
+    }
 }
 
 /// An optional client key, shared by all clones. No lock is taken if there is no key.
@@ -19,11 +62,18 @@ enum Protection {
 pub(super) struct Credential(Arc<OnceLock<Mutex<Protection>>>);
 
 impl Credential {
+    /// Loads the key from a file, and follows that file from then on.
+    pub(crate) fn load(path: &Path) -> Result<Self, KeyFileError> {
+        let keys = KeyFile::load(path)?.keys();
+        // The process may change its working directory.
+        let path =
+            std::path::absolute(path).map_err(|source| KeyFileError::Read { path: path.into(), source })?;
+        let file = Source { path, read_at: Instant::now(), has_warned: false, last_key: None };
+        Ok(Self(Arc::new(Mutex::new(Protection::new(keys.sends_with(), Some(file))).into())))
+    }
+
     pub(crate) fn set(&self, key: &Key) {
-        let protection = || match key.encrypts() {
-            true => Protection::Encryption(Cipher::new(key)),
-            false => Protection::Tag(key.clone()),
-        };
+        let protection = || Protection::new(key, None);
         *lock(self.0.get_or_init(|| Mutex::new(protection()))) = protection();
     }
 
@@ -32,7 +82,7 @@ impl Credential {
     }
 
     pub(crate) fn encrypts(&self) -> bool {
-        matches!(self.0.get().map(lock).as_deref(), Some(Protection::Encryption(_)))
+        self.0.get().is_some_and(|protection| lock(protection).cipher.is_some())
     }
 
     /// Authenticates or encrypts a plaintext datagram in place. One that stays in this process is not encrypted.
@@ -41,10 +91,12 @@ impl Credential {
         else {
             return;
         };
-        match &mut *lock(protection) {
-            Protection::Tag(key) => key.seal(header, payload),
-            Protection::Encryption(_) if is_local => {}
-            Protection::Encryption(cipher) => cipher.encrypt_message(header, payload),
+        let protection = &mut *lock(protection);
+        protection.follow_file();
+        match &mut protection.cipher {
+            None => protection.key.seal(header, payload),
+            Some(_) if is_local => {}
+            Some(cipher) => cipher.encrypt_message(header, payload),
         }
     }
 
@@ -52,12 +104,34 @@ impl Credential {
     /// `from_clients` is set, the sender must be a member, so that a reflected request is dropped.
     pub(crate) fn open(&self, datagram: &mut [u8], from_clients: bool) -> bool {
         match self.0.get().map(lock).as_deref() {
-            Some(Protection::Encryption(cipher)) => {
+            Some(Protection { cipher: Some(cipher), .. }) => {
                 Header::mut_from_prefix(datagram).is_ok_and(|(header, payload)| {
                     (from_clients || header.sender().is_some()) && cipher.decrypt_message(header, payload)
                 })
             }
             _ => true,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::key_file::edit::{Step, apply};
+
+    #[test]
+    fn half_written_file_does_not_end_the_encryption() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("clients.toml");
+        apply(&path, Step::New, Some(true)).unwrap();
+        let (credential, whole) = (Credential::load(&path).unwrap(), std::fs::read_to_string(&path).unwrap());
+        let cut = whole.split("encrypt = true").next().unwrap();
+        for (text, encrypts) in [(cut, true), (&whole, true), (cut, true), (cut, false)] {
+            std::fs::write(&path, text).unwrap();
+            let mut protection = lock(credential.0.get().unwrap());
+            protection.file.as_mut().unwrap().read_at -= RELOAD_INTERVAL;
+            protection.follow_file();
+            assert_eq!(protection.cipher.is_some(), encrypts);
         }
     }
 }

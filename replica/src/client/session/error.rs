@@ -35,6 +35,9 @@ pub enum RequestError {
          state_bytes_max, the memory or the disk space of the members"
     )]
     Full,
+    /// The command needs a feature level that some members have not announced.
+    #[error("the command needs upgraded members, and nothing was applied")]
+    NotUpgraded,
     /// The leader rejected the command as malformed.
     #[error("the group refused the request as malformed")]
     Refused,

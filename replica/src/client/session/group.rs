@@ -18,7 +18,7 @@ use super::credential::Credential;
 use super::discovery::Sweeps;
 use super::flow::Paths;
 use crate::config::Durability;
-use crate::config::key_file::{KeyFile, KeyFileError};
+use crate::config::key_file::KeyFileError;
 use crate::core::large;
 use crate::wire::address::MemberAddresses;
 use crate::wire::message::{self, ClientReply, ClientRequest, Packet, SnapshotRequest};
@@ -103,13 +103,10 @@ impl Group {
         self.durability
     }
 
-    /// Creates a group, and loads the client key if the configuration names one.
+    /// Creates a group, and loads the client key if the configuration names one. The group follows later changes of that file.
     pub fn with_key_of(config: &crate::config::Group) -> Result<Self, KeyFileError> {
-        let group = Self::new(config);
-        if let Some(path) = &config.client_key_file {
-            group.set_key(KeyFile::load(path)?.keys().sends_with());
-        }
-        Ok(group)
+        let key = config.client_key_file.as_deref().map(Credential::load).transpose()?;
+        Ok(Self { key: key.unwrap_or_default(), ..Self::new(config) })
     }
 
     /// Sets the client key for all clones.

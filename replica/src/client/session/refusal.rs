@@ -18,7 +18,7 @@ impl<C> Session<C> {
             true => (RequestError::Full, "its memory or its volumes are full"),
             false if is_evicted => (RequestError::SessionLost, "the session is unknown"),
             false if reply.result.starts_with(ClientReply::NOT_UPGRADED) => {
-                (RequestError::Refused, "not all members are upgraded")
+                (RequestError::NotUpgraded, "not all members are upgraded")
             }
             false => (RequestError::Refused, "it cannot decode the request"),
         };

@@ -131,11 +131,9 @@ impl<M: StateMachine> Replica<M> {
         let (caller, is_quick) = (read.caller, !self.is_machine_slow());
         let Self { ctx, state, .. } = self;
         self.deferred.discard(caller);
-        match (
-            read.kind,
-            result
-                .map(|result| if result.len() <= RESULT_BYTES_MAX { result } else { no_response::TOO_LONG }),
-        ) {
+        let stand_in =
+            result.map(<[u8]>::len).filter(|bytes| *bytes > RESULT_BYTES_MAX).map(no_response::read_too_long);
+        match (read.kind, stand_in.as_deref().or(result)) {
             (ReadKind::Leader, None) => {
                 ctx.warn(Warning::QuestionPanicked);
                 caller.reply(ctx, state, ReplyStatus::BadRequest, &[]);

@@ -61,7 +61,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Starts a snapshot that replaces the stored log, unless one is being written.
-    fn store_snapshot(&mut self) {
+    pub(crate) fn store_snapshot(&mut self) {
         if self.can_store_snapshot() {
             let Self { ctx, state, snapshot_trigger: trigger, .. } = self;
             trigger.pending = Some((state.applied(), trigger.bytes));

@@ -1,4 +1,4 @@
-//! Health, metrics and the safe-to-stop check of a node.
+//! Health, metrics, the detailed status and the safe-to-stop check of a node.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::safe_to_stop::{NotSafe, StopCheck};
 use crate::client::status_client::{StatusClient, leader};
 use crate::node::driver::watch::Role;
+use crate::node::metrics::status::DetailedStatus;
 use crate::node::metrics::{Monitor, negotiation};
 
 /// The result of [`Probes::health`].
@@ -76,6 +77,24 @@ impl Probes {
             Some(sample) => (Health::NotReady(sample.report.status.replica.role), sample.unready_reason),
         };
         (health, reason.unwrap_or_else(|| health.to_string()))
+    }
+
+    /// Returns the commit number, the members, their progress and the last snapshot, or `None` if the node does not respond in time.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # fn example(node: electrode_replica::RawNode) -> Option<()> {
+    /// let status = node.probes().status(std::time::Duration::from_secs(1))?;
+    /// for (id, member) in status.members.iter().enumerate() {
+    ///     let lag = member.acknowledged.map(|op| status.last_op - op);
+    ///     println!("{id}: {:?}, {lag:?} ops behind", member.role);
+    /// }
+    /// # Some(())
+    /// # }
+    /// ```
+    pub fn status(&self, timeout: Duration) -> Option<DetailedStatus> {
+        self.monitor.sample(timeout).map(DetailedStatus::from)
     }
 
     /// Returns the metrics as OpenMetrics text, or `None` if the node does not respond in time.

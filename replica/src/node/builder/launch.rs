@@ -146,6 +146,7 @@ pub(crate) fn assemble(
         on_reload: options.on_reload,
     };
     let mut driver = catch_app_panic(|| opened.into_driver(factory, node)).map_err(OpenError::Panicked)??;
+    driver.set_snapshot_log_bytes(group.snapshot_log_bytes);
     driver.register_clients(own_clients);
     driver.register_clients(clients.clone());
     // This must follow `register_clients`, which gives the clients the address that this member is bound to.

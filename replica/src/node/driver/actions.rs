@@ -133,6 +133,7 @@ impl Driver {
                 Action::InstallLog { view, keep, snapshot, entries } => {
                     // The history record, which describes how this view started, must be durable before the view's log is (D17).
                     self.persistence.save_history(&self.replica, self.timer.start_ns, true);
+                    snapshot.iter().for_each(|(op, _)| self.persistence.snapshots.on_started(*op, None));
                     self.persistence.storage.install(view, keep, snapshot, &entries)?;
                 }
                 Action::Acknowledge { op } if !self.persistence.acks_early && !self.has_unlinked_files() => {
@@ -145,6 +146,7 @@ impl Driver {
                     if snapshot.is_streamed {
                         self.encoder.start(snapshot);
                     } else {
+                        self.persistence.snapshots.on_started(snapshot.op, Some(self.timer.start_ns));
                         self.persistence.storage.write_snapshot(snapshot)?;
                     }
                 }

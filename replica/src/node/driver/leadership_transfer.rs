@@ -1,4 +1,4 @@
-//! Leadership transfer, on request and before a shutdown.
+//! Leadership transfer.
 
 use std::time::{Duration, Instant};
 
@@ -10,8 +10,6 @@ use crate::core::{ChangeProgress, WaitReason};
 
 /// The longest sleep of the run loop during a transfer.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// How long a former leader keeps running, to redirect requests that are already in flight.
-const LINGER: Duration = Duration::from_millis(100);
 
 /// Why [`Admin::transfer_leadership`](crate::Admin::transfer_leadership) failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -78,28 +76,6 @@ pub(super) struct RemoteTransfer {
     result: Option<Result<u8, TransferError>>,
 }
 
-/// The transfer before a shutdown. It ends after `leader_timeout_ms`, by when the followers would have elected a leader anyway.
-pub(crate) struct Shutdown {
-    deadline: Instant,
-    was_leader: bool,
-}
-
-impl Shutdown {
-    pub(crate) fn new(driver: &Driver) -> Self {
-        Self { deadline: ambient::now() + driver.leader_timeout(), was_leader: false }
-    }
-
-    /// Advances the transfer. Returns whether the driver may stop.
-    pub(crate) fn poll(&mut self, driver: &mut Driver) -> bool {
-        if driver.transfer_leadership() {
-            self.deadline = self.deadline.min(ambient::now() + LINGER);
-        } else {
-            self.was_leader = true;
-        }
-        !self.was_leader || ambient::now() >= self.deadline
-    }
-}
-
 impl Driver {
     /// See [`Replica::transfer_leadership`](crate::core::Replica::transfer_leadership).
     pub(crate) fn transfer_leadership(&mut self) -> bool {
@@ -144,7 +120,7 @@ impl Driver {
         }
     }
 
-    fn leader_timeout(&self) -> Duration {
+    pub(super) fn leader_timeout(&self) -> Duration {
         Duration::from_nanos(self.replica.config().leader_timeout_ns)
     }
 }

@@ -10,6 +10,7 @@ use electrode::{Endpoint, Event, PersistRequest};
 use super::events::Events;
 use super::inbox::Inbox;
 use super::local::Local;
+use super::snapshots::Snapshots;
 use super::{Driver, DriverError};
 use crate::core::plant::PlantedBug;
 use crate::core::{Action, Replica};
@@ -70,8 +71,12 @@ pub(super) struct Persistence {
     pub stored_timeline: u64,
     /// The earliest time at which the next commit-history record may be written.
     next_history_write_at: u64,
-    /// The minimum number of log bytes between two snapshots.
+    /// The minimum number of log bytes between two snapshots, unless the operator has set `snapshot_log_bytes`.
     snapshot_bytes_min: u64,
+    pub snapshot_log_bytes: Option<u64>,
+    /// Whether the last probe has found space for the log and the next snapshot.
+    pub has_room: bool,
+    pub snapshots: Snapshots,
     suspends_snapshots: bool,
     /// The op of the stored snapshot.
     pub snapshot_op: OpNumber,
@@ -109,6 +114,9 @@ impl Persistence {
             stored_timeline: replica.config().meta.timeline.id,
             next_history_write_at: 0,
             snapshot_bytes_min: replica.config().snapshot_bytes,
+            snapshot_log_bytes: None,
+            has_room: false,
+            snapshots: Snapshots::default(),
             suspends_snapshots: false,
             snapshot_op: OpNumber(0),
             has_snapshot_overflow: false,
@@ -207,14 +215,19 @@ impl Persistence {
         }
     }
 
-    /// Suspends snapshots while the log is smaller than the last snapshot, which bounds write amplification for any size of state.
+    /// By default, suspends snapshots while the log is smaller than the last snapshot, which bounds write amplification for any size of state.
     ///
     /// They also wait for the replay after a restart. An earlier snapshot would replace little of the log, and
     /// would hold an old copy of the state in memory while the replay changes it at full speed.
     fn update_snapshot_interval(&mut self, replica: &mut Replica<impl StateMachine>) {
-        let waits =
-            self.suspends_snapshots || self.is_replaying(replica) || self.storage.is_snapshot_premature();
-        let bytes = if waits { u64::MAX } else { self.snapshot_bytes_min };
+        let bytes = match self.snapshot_log_bytes {
+            _ if self.suspends_snapshots || self.is_replaying(replica) => u64::MAX,
+            // Without room, the volume's watch decides which early snapshots are worth their space.
+            Some(bytes) if self.has_room && replica.applied() > self.snapshot_op => bytes,
+            Some(_) if self.has_room => u64::MAX,
+            _ if self.storage.is_snapshot_premature() => u64::MAX,
+            _ => self.snapshot_bytes_min,
+        };
         if bytes != replica.config().snapshot_bytes {
             replica.update_config(|config| config.snapshot_bytes = bytes);
         }
@@ -234,6 +247,7 @@ impl Persistence {
             replica.release_stored_batches();
             let status = self.storage.sync_status().inspect(|status| replica.on_sync_status(*status));
             let checkpoint = status.map_or(progress.snapshot, |status| status.snapshot);
+            self.snapshots.poll(progress.snapshot, checkpoint, replica.applied(), now);
             self.state_dirs.iter().for_each(|dirs| dirs.on_checkpoint_stored(checkpoint.0));
             self.update_snapshot_interval(replica);
             return Ok(Some(progress.durable));

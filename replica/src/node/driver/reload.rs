@@ -193,6 +193,7 @@ impl Driver {
                 apply_timing(config, group);
                 settings.environment.adjust_replica(config);
             });
+            self.set_snapshot_log_bytes(group.snapshot_log_bytes);
             group.state_bytes_max.into_iter().for_each(|bytes| self.configure_state_limit(bytes));
         }
         self.reloader.start_hook(group, result, &mut self.events, &self.endpoint);

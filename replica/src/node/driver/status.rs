@@ -11,7 +11,8 @@ use crate::client::node_status::{AckStatus, GroupStatus, Node, NodeStatus};
 use crate::client::status_report::StatusReport;
 use crate::core::stages::Stages;
 use crate::core::status::RoleName;
-use crate::node::metrics::{MemberSample, Sample, VolumeSample};
+use crate::node::metrics::status::{MemberRole, MemberStatus};
+use crate::node::metrics::{Sample, VolumeSample};
 use crate::storage::VolumeReport;
 use crate::util::lock;
 use crate::wire::progress::ProgressQuery;
@@ -113,14 +114,19 @@ impl Driver {
             return Ok(());
         }
         self.count_acks();
-        let member_sample = |member| {
-            let is_unreachable = self.replica.is_unreachable(member);
-            // An unreachable learner may have been retired, and must not raise an alert.
-            match is_unreachable && !self.replica.voters().has(member) {
-                true => MemberSample::default(),
-                false => MemberSample { lag_ops: self.replica.lag_ops(member), is_unreachable },
-            }
+        let replica = &self.replica;
+        let member_status = |(member, address): (ReplicaId, &_)| MemberStatus {
+            address: *address,
+            role: match replica.voters().has(member) {
+                true => MemberRole::Voter,
+                false if replica.addresses().removed().contains(member) => MemberRole::Removed,
+                false => MemberRole::Learner,
+            },
+            acknowledged: replica.lag_ops(member).map(|lag| replica.log().last_op().0 - lag),
+            is_unreachable: replica.is_unreachable(member),
         };
+        let members =
+            (0..self.endpoint.members().len() as u8).map(ReplicaId).zip(self.addresses.advertised());
         self.monitor.publish(Sample {
             report: self.report()?,
             stages: Stages {
@@ -130,7 +136,9 @@ impl Driver {
             },
             replies: *self.replica.reply_counters(),
             machine: self.replica.machine_load(),
-            members: (0..self.endpoint.members().len() as u8).map(ReplicaId).map(member_sample).collect(),
+            members: members.map(member_status).collect(),
+            snapshot: self.snapshot_status(),
+            snapshots_stored: self.persistence.snapshots.count,
             voters: self.replica.voters().size() as u64,
             has_quorum: self.replica.has_quorum(),
             leader_failures: self.replica.leader_failures(),

@@ -11,6 +11,7 @@ use super::Driver;
 use super::events::Events;
 use super::persistence::Persistence;
 use super::room::Room;
+use super::snapshots::SnapshotError;
 use crate::ambient;
 use crate::core::Replica;
 use crate::core::plant::PlantedBug;
@@ -21,7 +22,7 @@ use crate::storage::files::Files;
 use crate::storage::{RestoringFiles, VolumeReport};
 use crate::wire::progress::ProgressQuery;
 
-/// The number of probes per second while a safe-to-stop check runs, or room is running out. Otherwise there is one.
+/// The number of probes per second while a safe-to-stop check or a requested snapshot waits, or room is running out. Otherwise there is one.
 const URGENT_PROBES: u64 = 20;
 /// A volume counts as unwritable while a probe has run for this many seconds.
 const HUNG_SECONDS: u64 = 10;
@@ -160,6 +161,7 @@ impl VolumeWatch {
         // The log grows to the size of a snapshot before the next one.
         self.needed_bytes = 2 * state_bytes.unwrap_or(report.snapshot_bytes) + LOG_BYTES;
         replica.set_room(self.room.bytes);
+        persistence.has_room = self.room.bytes > 0;
         persistence.storage.set_space_low(self.room.is_low);
         let may_start = replica.can_store_snapshot()
             && replica.applied() > self.snapshot_op
@@ -169,6 +171,16 @@ impl VolumeWatch {
         let may_have_shrunk = state_bytes.is_none() && replica.has_changed_after(self.snapshot_op);
         if may_start && self.room.starts_snapshot(now, replica.logged_bytes(), may_have_shrunk) {
             replica.store_snapshot_for_space();
+        } else if let Some(cause) = &report.failure {
+            let lacks_space = report.is_full || replica.lacks_space_for().is_some();
+            let error =
+                if lacks_space { SnapshotError::NoSpace } else { SnapshotError::Failed(cause.clone()) };
+            persistence.snapshots.fail_requests(&error);
+        } else if may_start && persistence.snapshots.is_requested(self.snapshot_op) {
+            match persistence.has_room {
+                true => replica.store_snapshot(),
+                false => persistence.snapshots.fail_requests(&SnapshotError::NoSpace),
+            }
         }
     }
 
@@ -296,6 +308,7 @@ impl Driver {
         watch.poll_snapshot(timer.start_ns, replica, persistence, events);
         let (now, config) = (timer.start_ns, replica.config());
         let is_urgent = watch.room.is_outdated_by(replica.logged_bytes() - watch.logged_bytes)
+            || persistence.snapshots.is_requested(watch.snapshot_op) && replica.can_store_snapshot()
             || inbox.status_requests.iter().any(|request| ProgressQuery::from_nonce(request.nonce).is_some());
         let interval = config.second_ns() / if is_urgent { URGENT_PROBES } else { 1 };
         let waited = watch.started_at.map_or(u64::MAX, |at| now.saturating_sub(at));
@@ -308,6 +321,7 @@ impl Driver {
             );
         }
         let Some((result, _)) = &watch.running else { return };
+        let has_hung = watch.started_at.is_some_and(|at| now >= at + HUNG_SECONDS * config.second_ns());
         if let Ok(mut report) = result.try_recv() {
             watch.join_probe();
             let keeps_log = config.durable;
@@ -327,8 +341,11 @@ impl Driver {
                 replica.repeat_ack();
             }
             watch.on_report(report, keeps_log, events);
-        } else if watch.faults.failure.is_none() {
-            let has_hung = watch.started_at.is_some_and(|at| now >= at + HUNG_SECONDS * config.second_ns());
+        } else if let Some(cause) = &watch.faults.failure {
+            if has_hung {
+                persistence.snapshots.fail_requests(&SnapshotError::Failed(cause.clone()));
+            }
+        } else {
             let failure = match watch.files.has_unlinked_files() {
                 true => "files in use were deleted or replaced".into(),
                 false if has_hung => format!("a sync has hung for {HUNG_SECONDS} s"),

@@ -11,7 +11,8 @@ use crate::core::Replica;
 pub use crate::core::status::RoleName as Role;
 use crate::machine::StateMachine;
 
-/// A node's status.
+/// A node's status, which is available at once, even from a node that hangs or has stopped. For the commit number, the members and
+/// the last snapshot, ask [`Probes::status`](crate::Probes::status).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Status {

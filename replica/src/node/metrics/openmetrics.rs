@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use super::status::{MemberRole, MemberStatus};
 use super::{Sample, VolumeSample};
 use crate::client::node_status::{AckMode, AckStatus, NodeStatus};
 use crate::core::MachineCall;
@@ -71,6 +72,7 @@ impl Sample {
         self.render_replica(&mut page);
         self.render_group(&mut page);
         self.render_storage(&mut page);
+        self.render_snapshot(&mut page);
         self.render_machine(&mut page);
         self.render_requests(&mut page);
         self.render_members(&mut page);
@@ -168,6 +170,25 @@ impl Sample {
         }
     }
 
+    fn render_snapshot(&self, page: &mut Page) {
+        page.family("counter", "snapshots", "Snapshots stored, including those received from a peer")
+            .sample("", self.snapshots_stored);
+        let Some(snapshot) = self.snapshot else { return };
+        page.gauge("snapshot_op", "Last op in the stored snapshot", snapshot.op);
+        page.gauge("snapshot_bytes", "Size of the stored snapshot", snapshot.bytes);
+        for (name, help, time) in [
+            ("snapshot_age_seconds", "Time since the snapshot was stored", snapshot.age),
+            (
+                "snapshot_duration_seconds",
+                "Time taken to encode, verify and store the snapshot",
+                snapshot.duration,
+            ),
+        ] {
+            time.into_iter()
+                .for_each(|time| page.family("gauge", name, help).seconds(time.as_nanos() as u64));
+        }
+    }
+
     fn render_machine(&self, page: &mut Page) {
         let machine = &self.machine;
         page.gauge(
@@ -216,10 +237,20 @@ impl Sample {
 
     fn render_members(&self, page: &mut Page) {
         let members = || self.members.iter().enumerate();
+        // An unreachable learner may have been retired, and must not raise an alert.
+        let may_alert = |member: &MemberStatus| member.role == MemberRole::Voter || !member.is_unreachable;
+        let lag_ops = |member: &MemberStatus| {
+            member
+                .acknowledged
+                .filter(|_| may_alert(member))
+                .map(|op| self.report.status.replica.last_op.0 - op)
+        };
         page.family("gauge", "member_lag_ops", "Replication lag of a follower in ops, as seen by the leader")
-            .samples("member", members().filter_map(|(id, member)| Some((id, member.lag_ops?))));
-        page.family("gauge", "member_silent", "1 if the member does not respond to this replica")
-            .samples("member", members().map(|(id, member)| (id, member.is_unreachable.into())));
+            .samples("member", members().filter_map(|(id, member)| Some((id, lag_ops(member)?))));
+        page.family("gauge", "member_silent", "1 if the member does not respond to this replica").samples(
+            "member",
+            members().map(|(id, member)| (id, (member.is_unreachable && may_alert(member)).into())),
+        );
         let is_black_hole =
             |id| self.report.status.node.black_holes.iter().any(|member| member.index() == id);
         let help = "1 if only large packets to the member are lost (path MTU black hole)";

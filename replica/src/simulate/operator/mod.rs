@@ -9,6 +9,7 @@
 //! | `writes`, `on_disk` | the state machine, in memory and on disk |
 //! | `oracle` | which writes must survive (C15, C16, C19) |
 //! | `outcomes` | what the results of calls promise (C24) |
+//! | `steering` | snapshots that the applications request |
 //! | `callers`, `typed_calls` | the applications on the hosts, and a remote client |
 //! | `clients` | what clients learn from copies (C22), and about a recovery (C24) |
 //! | `long_lived` | a client that outlives hosts, addresses and its cluster (C29) |
@@ -44,6 +45,7 @@ mod probes;
 mod procedures;
 mod site;
 mod space;
+mod steering;
 mod typed_calls;
 mod upgrades;
 mod writes;

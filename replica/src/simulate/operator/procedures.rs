@@ -1,5 +1,6 @@
 //! The manual's operating procedures, and a repair loop that takes only the actions that the members' log messages recommend.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -7,6 +8,7 @@ use electrode::internal::simulation::Clock;
 
 use super::hosts::DNS_LAG_MS_MAX;
 use super::site::{Allowed, Site, Stray, id};
+use super::steering::steers;
 use super::{Operator, SECOND_MS};
 use crate::client::membership::{Change, Membership, MembershipError};
 use crate::client::session;
@@ -80,7 +82,7 @@ impl Operator {
     pub(super) fn add_learner(&mut self) -> Checked {
         let member = self.with(Site::add_seat);
         self.log(format_args!("add r{member}"));
-        self.log_address(member)?;
+        self.log_address(member, Membership::add_learner)?;
         self.with(|site, world| site.start(world, member, IfEmpty::New));
         Ok(())
     }
@@ -128,12 +130,33 @@ impl Operator {
         {
             return Ok(());
         }
-        self.log_address(member)
+        self.add_taken_index(member)?;
+        self.log_address(member, Membership::move_to)
     }
 
-    fn log_address(&mut self, member: usize) -> Checked {
+    /// Mistakes the move of a voter for the addition of a learner.
+    fn add_taken_index(&mut self, member: usize) -> Checked {
+        let is_voter = |site: &mut Site, world: &mut World| site.voters(world).contains(&member);
         let address = self.with(|_, world| world.config.replicas[member]);
-        if !self.change(|group| group.move_to(member, address))? {
+        if !self.with(|site, world| steers(world) && is_voter(site, world)) {
+            return Ok(());
+        }
+        self.count(Case::AddedTakenIndex);
+        match self.command(TIMEOUT_MS, |group| group.add_learner(member, address))? {
+            Some(_) if self.with(is_voter) => {
+                Err(Violation::new("C24", member, "is moved by the addition of a learner"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn log_address(
+        &mut self,
+        member: usize,
+        request: fn(&mut Membership, usize, SocketAddr) -> Result<Change, MembershipError>,
+    ) -> Checked {
+        let address = self.with(|_, world| world.config.replicas[member]);
+        if !self.change(|group| request(group, member, address))? {
             self.with(Site::update_config_files);
         }
         Ok(())

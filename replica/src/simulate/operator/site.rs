@@ -10,6 +10,7 @@ use electrode::types::{OpNumber, ReplicaId, View};
 use super::callers::{Caller, RemoteClient};
 use super::oracle::{Oracle, check_retained};
 use super::outcomes::Outcomes;
+use super::steering::SnapshotRequests;
 use super::typed_calls::TypedCaller;
 use super::writes::{FROM_COPY, NEW_FEATURE, Write, Writes};
 use super::{conflicts, disks, space};
@@ -112,6 +113,7 @@ pub(crate) struct Site {
     /// The application of each host, and the start that it belongs to.
     callers: BTreeMap<usize, (u32, Caller)>,
     typed_callers: BTreeMap<usize, TypedCaller>,
+    snapshot_requests: SnapshotRequests,
     pub client: RemoteClient,
     pub oracle: Oracle,
     pub outcomes: Outcomes,
@@ -154,6 +156,7 @@ impl Site {
             free_addresses: Vec::new(),
             callers: BTreeMap::new(),
             typed_callers: BTreeMap::new(),
+            snapshot_requests: SnapshotRequests::default(),
             client: RemoteClient::new(
                 client_host,
                 SimSocket::bind(shared, client_host, 0),
@@ -498,6 +501,8 @@ impl Watcher for Site {
                 let checked = self.run_other_threads(world, host);
                 world.report(checked);
             }
+            let checked = self.snapshot_requests.poll(world, host);
+            world.report(checked);
             let machine = &world.nodes[host];
             let (Some(admin), Some(replica)) = (&machine.admin, machine.replica()) else { continue };
             let new_caller = || (machine.starts, Caller::new(admin.queue.clone()));

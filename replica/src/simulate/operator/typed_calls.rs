@@ -109,7 +109,7 @@ fn without_busy_poll(queue: &Arc<Queue>) -> Arc<Queue> {
     Arc::clone(queue)
 }
 
-fn poll<T, E>(call: &mut Option<Call<T, E>>) -> Option<Result<T, E>> {
+pub(super) fn poll<T, E>(call: &mut Option<Call<T, E>>) -> Option<Result<T, E>> {
     let Poll::Ready(result) = Pin::new(call.as_mut()?).poll(&mut Context::from_waker(Waker::noop())) else {
         return None;
     };

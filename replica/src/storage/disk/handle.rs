@@ -174,6 +174,7 @@ impl DiskStorage {
             Shared::new(progress, backlog, !writes_on_poll).map_err(io_error("creating an eventfd for"))?,
         );
         shared.lock().garbage.extend(journal.take_garbage());
+        shared.lock().snapshot_bytes = journal.snapshot_bytes();
         shared.lock().is_snapshot_premature = journal.is_snapshot_premature();
         let syncer = Arc::new(Mutex::new(Syncer {
             shared: Arc::clone(&shared),
@@ -425,6 +426,10 @@ impl Storage for DiskStorage {
     fn set_space_low(&mut self, is_low: bool) {
         let unused = self.space.set_closed(is_low);
         self.shared.delete(&mut self.shared.lock(), unused);
+    }
+
+    fn snapshot_bytes(&self) -> u64 {
+        self.shared.lock().snapshot_bytes
     }
 
     fn is_snapshot_premature(&self) -> bool {

@@ -104,6 +104,10 @@ impl Journal {
         self.space.clone()
     }
 
+    pub(super) fn snapshot_bytes(&self) -> u64 {
+        self.snapshot.map_or(0, |(snapshot, _)| snapshot.bytes)
+    }
+
     /// See [`crate::storage::Storage::is_snapshot_premature`].
     pub(super) fn is_snapshot_premature(&self) -> bool {
         self.snapshot.is_some_and(|(snapshot, _)| self.replay_bytes < snapshot.bytes)

@@ -51,6 +51,7 @@ pub(super) struct Queue {
     pub(super) progress: Progress,
     /// Whether the log is still smaller than the last snapshot, so that a new snapshot is not worth writing.
     pub(super) is_snapshot_premature: bool,
+    pub(super) snapshot_bytes: u64,
     pub(super) failed: Option<StorageError>,
     /// The next snapshot to write. A newer one replaces it.
     pub(super) snapshot: Option<Box<Snapshot>>,
@@ -110,6 +111,7 @@ impl Shared {
                 is_awaited: false,
                 progress,
                 is_snapshot_premature: false,
+                snapshot_bytes: 0,
                 failed: None,
                 snapshot: None,
                 snapshot_error: None,

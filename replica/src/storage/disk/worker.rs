@@ -64,6 +64,7 @@ impl Writer {
                     queue.commit_time = started.elapsed();
                     queue.log_syncs += 1;
                 }
+                queue.snapshot_bytes = self.journal.snapshot_bytes();
                 queue.is_snapshot_premature = self.journal.is_snapshot_premature();
                 queue.done += count;
                 if self.mode == Durability::Disk {

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::VolumeReport;
 use crate::config::Durability;
@@ -23,7 +23,8 @@ impl VolumeReport {
         let free_bytes = size.map(|stat| crate::platform::free_bytes(dir, &stat));
         let volatile = crate::platform::volatile_file_system(dir);
         let report = Self::new(written, free_bytes, file_sizes(dir));
-        Self { sync_time, volatile, lacks_inodes: report.is_full && has_no_inode, ..report }
+        let snapshot_age = snapshot_age(dir);
+        Self { sync_time, volatile, snapshot_age, lacks_inodes: report.is_full && has_no_inode, ..report }
     }
 
     /// Returns a warning if a replica in `dir`, on which this is the report, would lack the space for new data.
@@ -64,6 +65,13 @@ impl VolumeReport {
 fn file_sizes(dir: &Path) -> impl Iterator<Item = (String, u64)> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter_map(|entry| Some((entry.file_name().into_string().ok()?, entry.metadata().ok()?.len())))
+}
+
+fn snapshot_age(dir: &Path) -> Option<Duration> {
+    let entries = fs::read_dir(dir).ok()?.flatten();
+    let snapshots =
+        entries.filter(|entry| layout::snapshot_number(&entry.file_name().to_string_lossy()).is_some());
+    snapshots.filter_map(|entry| entry.metadata().ok()?.modified().ok()?.elapsed().ok()).max()
 }
 
 fn write_and_sync(dir: &Path) -> io::Result<()> {
