@@ -39,11 +39,11 @@ const RECORDED_SEEDS: &[(&str, u64, u64)] = &[
     ("P22", 0, 34), ("P23", 59, 2), ("P24", 38, 1), ("P25", 19, 0), ("P26", 115, 47), ("P27", 3, 2), ("P28", 36, 1),
     ("P29", 4, 15), ("K1", 12, 5), ("K2", 2, 0), ("T1", 71, 8), ("T2", 15, 0), ("W4", 15, 0), ("W1", 0, 0),
     ("W2", 1, 0), ("O1", 4, 0), ("O2", 24, 0), ("O3", 6, 0), ("O4", 4, 0), ("O5", 5, 1), ("O6", 709, 0),
-    ("O7", 1255, 0), ("O8", 52, 1), ("O9", 52, 0), ("O10", 2966, 1), ("O11", 5, 0), ("O12", 21, 0), ("O14", 251, 7),
+    ("O7", 1255, 0), ("O8", 52, 2), ("O9", 52, 0), ("O10", 2966, 1), ("O11", 5, 0), ("O12", 21, 0), ("O14", 251, 7),
     ("O15", 820, 12), ("O16", 591, 6), ("O17", 51, 0), ("O18", 25, 0), ("O19", 8, 0), ("O20", 30, 0), ("O21", 57, 0),
     ("O22", 4218232844123, 4), ("O23", 1, 0), ("O24", 25, 0), ("O25", 3, 0), ("O26", 149, 0), ("O27", 3, 0),
     ("O28", 60, 0), ("O29", 24, 0), ("O30", 25, 0), ("O31", 73, 0), ("O32", 8, 0), ("O33", 95, 4), ("O35", 1, 0),
-    ("O36", 7, 0), ("O37", 0, 0), ("O38", 25, 2), ("O39", 59, 0), ("O40", 2, 0), ("O41", 0, 0),
+    ("O36", 7, 1), ("O37", 0, 0), ("O38", 25, 2), ("O39", 59, 0), ("O40", 2, 0), ("O41", 0, 0),
     ("P32", 2, 0), ("P34", 78, 2),
 ];
 
@@ -198,23 +198,22 @@ fn operator_loses_no_write_and_repairs_group() {
     let summary = run_seeds(operator::run_seed, 0, by_tier(100, 1000), &Setting::default(), None);
     assert_eq!(summary.violation.map(|outcome| (outcome.seed, outcome.violation)), None);
     assert!(summary.coverage[Case::VoterChange] > summary.seeds, "the groups did not grow");
-    for case in [Case::RequestedSnapshot, Case::AddedTakenIndex] {
-        assert!(summary.coverage[case] > 0, "no seed reached {case:?}");
-    }
+    assert!(summary.coverage[Case::RequestedSnapshot] > 0, "no requested snapshot was stored");
     let [upgrades, skipped] =
         [Case::ApplicationUpgrade, Case::SkippedApplicationUpgrade].map(|case| summary.coverage[case]);
     assert!(upgrades > skipped, "{upgrades} upgrades were checked, and {skipped} skipped");
 }
 
-/// Each of these cases once made a checker report a correct run. If a change of timing moves a case away from its
+/// Few seeds reach these cases, and most of them once made a checker report a correct run. If a change of timing moves a case away from its
 /// recorded schedule, the test tries the following ones, and prints the one to record.
 #[test]
 fn operator_passes_rare_histories() {
     for (case, seed, first) in [
         (Case::RecoveryByDeadCoordinator, 3_942_272_637_027, 36),
-        (Case::ReadOfGivenUpWrite, 139_999_281_096, 16),
+        (Case::ReadOfGivenUpWrite, 139_999_281_096, 36),
         (Case::OutdatedFollowerAddress, 406_139_420_078, 1),
-        (Case::TransferOverLostFiles, 2_746_490_680_088, 1),
+        (Case::TransferOverLostFiles, 2_746_490_680_088, 34),
+        (Case::AddedTakenIndex, 269, 0),
     ] {
         let reaches_case = |schedule: &u64| {
             let outcome = operator::run_schedule(seed, *schedule, &Setting::default());
