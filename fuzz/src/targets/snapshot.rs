@@ -104,7 +104,13 @@ fn run(input: &[u8]) {
     let Ok((mut service, op)) = restored else { return };
     // The store never writes version 0 of its encoding in the length-prefixed format, so such input does not round-trip.
     if bytes[FORMAT_AT] & 7 != LENGTH_PREFIXED || bytes[VERSION_AT] != 0 {
-        assert_eq!(service.snapshot(op).encode(), bytes, "the encoding is canonical");
+        let mut encoded = service.snapshot(op).encode().to_vec();
+        // A snapshot may lack a digest, because a state machine can gain one in an upgrade.
+        if bytes[DIGEST_AT..][..8] == [0; 8] {
+            encoded[DIGEST_AT..][..8].fill(0);
+            reseal(CHECKSUM, &mut encoded);
+        }
+        assert_eq!(encoded, bytes, "the encoding is canonical");
     }
     assert!(service.client_sessions() <= SESSIONS);
 
