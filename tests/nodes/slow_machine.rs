@@ -4,7 +4,7 @@ use std::io::Read;
 use std::sync::{Arc, Condvar, Mutex, mpsc};
 
 use electrode_replica::{
-    At, Builder, Group, Halt, Health, Image, Node, RawNode, Reason, RestoreError, Role, StateMachine,
+    At, Builder, Group, Halt, Health, Image, Node, NotSafe, RawNode, Reason, RestoreError, Role, StateMachine,
 };
 
 use super::{Visits, WAIT_LIMIT, metric};
@@ -120,6 +120,21 @@ fn a_blocked_follower_votes_and_acknowledges_but_does_not_lead() {
         read.join().unwrap().unwrap();
         wait_for_count(&blocked, 4);
     }
+}
+
+/// The follower acknowledges, but could serve no request as the next leader.
+#[test]
+fn a_stop_waits_until_a_needed_voter_has_applied_its_log() {
+    let group = Group::loopback(3).unwrap();
+    let [(leader, _), (blocked, latch), _other] = start(|id, latch| builder(&group, id, latch));
+    latch.block("apply");
+    assert_eq!(write(&leader), 2);
+    latch.wait_for_call();
+    let lagging = NotSafe::Lagging(blocked.status().id);
+    assert_eq!(leader.admin().prepare_stop(|reason| *reason != lagging), Err(lagging));
+    assert_eq!(blocked.probes().safe_to_stop(WAIT_LIMIT), Ok(()));
+    latch.release();
+    assert_eq!(leader.admin().prepare_stop(|_| true), Ok(()));
 }
 
 #[test]

@@ -125,8 +125,8 @@ impl Probes {
         negotiation::negotiate(metrics, accept)
     }
 
-    /// Waits until this node is safe to stop: enough other voters hold all committed ops and acknowledge a
-    /// new one. In a group of two voters, either may stop. No data is lost then, but the group is unavailable
+    /// Waits until this node is safe to stop: enough other voters hold all committed ops, have applied all but those of
+    /// the last seconds, and acknowledge a new one. In a group of two voters, either may stop. No data is lost then, but the group is unavailable
     /// until that voter returns.
     ///
     /// # Errors

@@ -1,5 +1,6 @@
 //! The safe-to-stop check, which determines whether a replica can stop without costing its group data or its quorum.
 
+mod backlog;
 mod progress;
 
 use std::collections::BTreeMap;
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
+use self::backlog::BacklogCheck;
 use self::progress::ProgressCheck;
 use super::planned_stop::StayingMembers;
 use crate::ambient;
@@ -33,7 +35,7 @@ pub enum NotSafe {
     /// A follower receives no messages from the leader.
     #[error("replica {0} has no contact with a leader")]
     Partitioned(u8),
-    /// A voter lacks committed ops.
+    /// A voter lacks committed ops, or a needed voter is seconds behind in applying them.
     #[error("replica {0} has not caught up")]
     Lagging(u8),
     /// A needed voter has announced its own stop.
@@ -69,6 +71,7 @@ pub struct StopCheck {
     /// commit number, because replicas respond at different times.
     committed: Option<OpNumber>,
     progress: ProgressCheck,
+    backlog: BacklogCheck,
     /// Voters that, as of the last round, had not acknowledged the probe op with which the leader tests replication.
     stalled: Vec<usize>,
 }
@@ -98,6 +101,7 @@ impl StopCheck {
                 // No replica leads, or the leader runs a release that reports no progress.
                 None => Some(Vec::new()),
             };
+        let backlogged = self.backlog.behind(&statuses, ambient::now());
         // A learner may always stop.
         let voters = voters(&statuses, initial_voters);
         let reason = match leaving {
@@ -106,15 +110,21 @@ impl StopCheck {
                 // Of two voters without a path between them, only one counts.
                 let cut = disconnected(&reports, &voters, leaving);
                 let is_unwritable = |id: &ReplicaId| reports.get(id).is_some_and(|report| report.unwritable);
+                let is_only_backlogged = |id: ReplicaId| {
+                    backlogged.contains(id)
+                        && !cut.contains_key(&id)
+                        && !stalled.iter().flatten().any(|it| *it == id.index())
+                };
                 let unfit = reports
                     .keys()
-                    .filter(|id| is_unwritable(id) || cut.contains_key(id))
+                    .filter(|id| is_unwritable(id) || cut.contains_key(id) || backlogged.contains(**id))
                     .map(|id| id.index());
                 let excluded: Option<Vec<_>> =
                     stalled.as_ref().map(|stalled| stalled.iter().copied().chain(unfit).collect());
                 unsafe_reason(&statuses, &voters, self.committed, excluded.as_deref(), leaving).map(
                     |reason| match reason {
                         NotSafe::Stalled(id) if is_unwritable(&ReplicaId(id)) => NotSafe::Unwritable(id),
+                        NotSafe::Stalled(id) if is_only_backlogged(ReplicaId(id)) => NotSafe::Lagging(id),
                         NotSafe::Stalled(id) => {
                             cut.get(&ReplicaId(id)).map_or(reason, |other| NotSafe::Disconnected(id, other.0))
                         }
@@ -304,7 +314,7 @@ mod tests {
         super::could_keep_quorum(statuses, voters, leaving, &StayingMembers::default())
     }
 
-    fn group(roles: &[RoleName]) -> Vec<Option<NodeStatus>> {
+    pub(super) fn group(roles: &[RoleName]) -> Vec<Option<NodeStatus>> {
         let status = |(id, role): (usize, &RoleName)| {
             let json = serde_json::json!({
                 "id": id, "view": 4, "last_normal_view": 4, "role": role, "leader": 1, "last_op": 90, "commit": 90,
