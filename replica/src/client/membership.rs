@@ -22,6 +22,7 @@ use super::status_report::node_statuses;
 use crate::ambient;
 pub use crate::core::identity::{Recovery, RecoveryError};
 use crate::wire::address::MemberAddresses;
+use crate::wire::info::Version;
 use crate::wire::message::{ChangeStatus, Packet};
 use crate::wire::recovery::{Datagram, Step};
 
@@ -299,9 +300,17 @@ impl Membership {
     ///
     /// # Errors
     /// [`MembershipError::TimedOut`] if a voter or a running learner runs an older release, and
-    /// [`MembershipError::NoLeader`] if the leader runs one.
+    /// [`MembershipError::Refused`] if the leader runs one. That leader still moves the group to the newest version that it knows.
     pub fn upgrade(&mut self) -> Result<Change, MembershipError> {
-        self.request(Step::Upgrade { dry_run: self.dry_run })
+        let change = self.request(Step::Upgrade { dry_run: self.dry_run })?;
+        match self.list()?.iter().filter_map(|member| member.protocol_version).max() {
+            Some(version) if change == Change::Done && version < Version::LATEST.0 => {
+                Err(MembershipError::Refused(format!(
+                    "the group stays at protocol version {version}, because its leader runs an older release: upgrade all members first"
+                )))
+            }
+            _ => Ok(change),
+        }
     }
 
     /// Transfers leadership to the voter `to`, or to any up-to-date voter, and returns the new leader. A

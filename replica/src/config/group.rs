@@ -70,7 +70,7 @@ pub struct Group {
     /// Quorum rounds in flight, a power of two. It limits the [ops in flight](Self::window_ops), and so the size of
     /// a command, which may take only half of those ops so that other requests cannot starve it.
     pub quorum_window: u32,
-    /// The group's key file (see `paxos-demo keygen`), relative to the configuration file's directory.
+    /// The group's key file (see [`Self::init`]), relative to the configuration file's directory.
     /// [`Self::load`] resolves the path. Without a key file, nothing is authenticated.
     pub key_file: Option<PathBuf>,
     /// The clients' key file, resolved like `key_file`. If it is set, members ignore clients without a key.

@@ -51,7 +51,8 @@ impl Admin {
     /// Reloads the [configuration file](crate::Builder::config_file) and the key file, and lists the settings that changed.
     ///
     /// # Errors
-    /// Each file is applied completely or not at all. The node keeps running either way.
+    /// Each file is applied completely or not at all, whatever happens to the other: the keys are reloaded even after
+    /// [`ReloadError::NoConfigFile`]. The node keeps running either way.
     pub fn reload(&self) -> Call<Vec<String>, Arc<ReloadError>> {
         self.call(Command::Reload, |_| Arc::new(ReloadError::Stopped))
     }

@@ -103,6 +103,9 @@ pub(crate) fn run(command: &KeyCommand) -> Result<(), KeyFileError> {
         }
     };
     let keys = edit::apply(file, step, encrypt)?;
-    println!("{}: {keys}. Next: {next} (a replica reloads its key file on SIGHUP).", file.display());
+    println!(
+        "{}: {keys}. Next: {next} (`paxos-demo replica` reloads its key file on SIGHUP, and an embedded node on `reload_keys`).",
+        file.display()
+    );
     Ok(())
 }

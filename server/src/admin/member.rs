@@ -159,7 +159,7 @@ pub(crate) fn run(args: &MemberArgs) -> Result<(), AdminError> {
         }
         MemberRequest::Forget { id } => connection.forget(id).map_err(AdminError::Other)?,
         MemberRequest::Upgrade => match connection.group.upgrade().map_err(AdminError::other)? {
-            Change::Done => println!("The group runs the newest protocol version that its leader supports."),
+            Change::Done => println!("The group runs the newest protocol version."),
             Change::Possible => println!("Dry run: the group can move to the newest protocol version."),
         },
     }

@@ -20,7 +20,7 @@ use crate::store::session::RequestError;
 /// Returns the definition of the whole program, which completion scripts describe.
 pub type Program = fn() -> clap::Command;
 
-/// Calls [`dispatch`], prints its error and returns the exit code. If no member responded to the subcommand's
+/// Calls `dispatch`, prints its error and returns the exit code. If no member responded to the subcommand's
 /// requests, also prints a hint that the client key may be wrong.
 pub fn execute(command: Command, program: Program) -> u8 {
     let (log, config) = match &command {

@@ -34,6 +34,11 @@ fn clients_need_a_valid_key() {
             stderr(&refused)
         );
     }
+    for mode in [0o600, 0o644] {
+        std::fs::set_permissions(&notes, PermissionsExt::from_mode(mode)).unwrap();
+        let refused = stderr(&run(&["key", "client", members.to_str().unwrap(), notes.to_str().unwrap()]));
+        assert!(refused.contains("notes.txt: exists, and is not a valid clients' key file"), "{refused}");
+    }
     let ports = free_ports(4);
     let replicas =
         (0..3).map(|id| format!("[[replicas]]\nindex = {id}\naddress = \"127.0.0.1:{}\"\n", ports + id));

@@ -119,6 +119,8 @@ fn upgrade_and_back(durability: Durability, backend: BackendChoice) {
     let (seed, old, new) = (seed(), old_program(), program());
     let mut testbed = start_old_release(durability, backend);
     let recorder = start_recorder(&testbed, 24, Duration::from_millis(2), seed);
+    let refusal = member_upgrade(&testbed);
+    assert!(crate::common::stderr(&refusal).contains("its leader runs an older release"), "{refusal:?}");
     for program in [&new, &old, &new] {
         if durability == Durability::Disk {
             // After the second snapshot, today's release writes to a recycled segment.
@@ -132,6 +134,12 @@ fn upgrade_and_back(durability: Durability, backend: BackendChoice) {
     verify(testbed, recorder);
 }
 
+fn member_upgrade(testbed: &Testbed) -> std::process::Output {
+    let mut upgrade = Command::new(program());
+    upgrade.args(["member", "upgrade", "--config"]).arg(testbed.cluster.config_path());
+    upgrade.arg("--netns").arg(host_netns(&testbed.cluster, 0).path()).output().unwrap()
+}
+
 /// Checks that replacing the binaries left the protocol version unchanged, then raises it with `member
 /// upgrade`. After that, a downgrade is impossible.
 fn upgrade_protocol(testbed: &mut Testbed) {
@@ -139,10 +147,7 @@ fn upgrade_protocol(testbed: &mut Testbed) {
         client(testbed, &program(), &["status"]).matches(&format!("protocol version {version}")).count()
     };
     assert_eq!(count(testbed, 3), testbed.replicas());
-    let mut upgrade = Command::new(program());
-    upgrade.args(["member", "upgrade", "--config"]).arg(testbed.cluster.config_path());
-    upgrade.arg("--netns").arg(host_netns(&testbed.cluster, 0).path());
-    assert!(upgrade.status().unwrap().success());
+    assert!(member_upgrade(testbed).status.success());
     wait_until("the new version", || count(testbed, 4) == testbed.replicas());
     exercise_clients(testbed, 0);
 }

@@ -58,10 +58,14 @@ pub fn apply(path: &Path, step: Step, encrypt: Option<bool>) -> Result<KeyFile, 
 /// Derives the clients' key file and writes it to `clients`, replacing an earlier one.
 pub fn write_client_keys(path: &Path, clients: &Path) -> Result<KeyIds, KeyFileError> {
     let members = load_members(path)?;
+    let not_a_key_file = || KeyFileError::Step {
+        path: clients.to_owned(),
+        reason: "exists, and is not a valid clients' key file: name another path, or delete the file".into(),
+    };
     let old_metadata = match open(clients) {
         Ok((_, old_metadata)) => {
             // Only a key file may be overwritten. One from release 0.1.6 has no heading, so its keys must tell what it is.
-            let old = KeyFile::load(clients)?;
+            let old = KeyFile::load(clients).map_err(|_| not_a_key_file())?;
             let shares_a_key = |other: &KeyFile| other.keys.iter().any(|key| members.keys.contains(key));
             if has_heading(clients, MEMBERS_HEADING) || shares_a_key(&old) || shares_a_key(&old.for_clients())
             {
@@ -71,6 +75,11 @@ pub fn write_client_keys(path: &Path, clients: &Path) -> Result<KeyIds, KeyFileE
             Some(old_metadata)
         }
         Err(KeyFileError::Read { source, .. }) if source.kind() == ErrorKind::NotFound => None,
+        Err(KeyFileError::Exposed { .. })
+            if !has_heading(clients, CLIENTS_HEADING) && !has_heading(clients, MEMBERS_HEADING) =>
+        {
+            return Err(not_a_key_file());
+        }
         Err(error) => return Err(error),
     };
     save(clients, &members.for_clients(), CLIENTS_HEADING, old_metadata)?;

@@ -81,7 +81,11 @@ impl Reloader {
     pub(crate) fn status(&self, now: u64) -> Option<Reloads> {
         self.settings.as_ref()?.path.as_ref()?;
         let chars = if now < self.last_ns + REPORT_NS { REPORT_CHARS } else { 0 };
-        Some(Reloads { report: self.last.report.chars().take(chars).collect(), ..self.last })
+        let mut report: String = self.last.report.chars().take(chars).collect();
+        if (1..self.last.report.len()).contains(&report.len()) {
+            report += "... (the log has the rest)";
+        }
+        Some(Reloads { report, ..self.last })
     }
 
     fn start_hook(
