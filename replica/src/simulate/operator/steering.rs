@@ -18,13 +18,14 @@ pub(super) fn steers(world: &World) -> bool {
     matches!(world.seed % 16, 10 | 13)
 }
 
-/// The pending request of each host.
+/// The pending request of each process, by its host and its start.
 #[derive(Default)]
-pub(super) struct SnapshotRequests(BTreeMap<usize, Option<Call<u64, SnapshotError>>>);
+pub(super) struct SnapshotRequests(BTreeMap<(usize, u32), Option<Call<u64, SnapshotError>>>);
 
 impl SnapshotRequests {
     pub(super) fn poll(&mut self, world: &mut World, host: usize) -> Checked {
-        let (machine, call) = (&world.nodes[host], self.0.entry(host).or_default());
+        let machine = &world.nodes[host];
+        let call = self.0.entry((host, machine.starts)).or_default();
         if call.is_none()
             && steers(world)
             && (world.now / MS + 13 * host as u64).is_multiple_of(SNAPSHOT_INTERVAL_MS)
