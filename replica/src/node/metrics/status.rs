@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Sample;
-use crate::node::driver::watch::Role;
+use crate::core::status::RoleName as Role;
 
 /// The result of [`Probes::status`](crate::Probes::status). All fields describe the same moment, as this member sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
