@@ -30,6 +30,7 @@ mod closing;
 mod composed;
 pub mod connection;
 mod databases;
+mod direct;
 mod float;
 mod info;
 pub(crate) mod isolation;

@@ -92,8 +92,7 @@ impl Client {
     ) -> Result<T, ClientError> {
         let result = self.request(&command.encoded()?)?;
         let outcome = Outcome::parse(&result)?;
-        let text = format!("{outcome:?}");
-        read(outcome).ok_or(ClientError::Unexpected(text))
+        read(outcome).ok_or_else(|| ClientError::Unexpected(format!("{outcome:?}")))
     }
 
     /// Executes an encoded command at most once and returns its result.

@@ -71,6 +71,49 @@ pub enum Command<'a> {
         /// The bytes to append.
         value: &'a [u8],
     },
+    /// Returns an inclusive range of a value as a `Value`, which is empty if the key is missing. See [`range`](super::range).
+    GetRange {
+        /// The key.
+        key: &'a [u8],
+        /// The first byte.
+        from: i64,
+        /// The last byte.
+        to: i64,
+    },
+    /// Overwrites a part of a value, or extends it. Returns the new length as an `Integer`. It fails if `offset` lies beyond
+    /// the end, so that no command stores more bytes than it has. It cannot be nested.
+    SetRange {
+        /// The key.
+        key: &'a [u8],
+        /// Where the bytes go.
+        offset: u32,
+        /// The new bytes.
+        value: &'a [u8],
+    },
+    /// Returns a key's `Value` or `Absent`, and then changes the key. It fails if the value does not fit a write's result. It cannot
+    /// be nested.
+    GetAnd {
+        /// The key.
+        key: &'a [u8],
+        /// The change.
+        then: KeyChange,
+    },
+    /// Moves a value and its deadline to another key. Returns `Done`, `Absent` if that key exists and is not to be replaced, or a
+    /// `Failure`. It cannot be nested.
+    Rename {
+        /// The key.
+        key: &'a [u8],
+        /// Its new name.
+        to: &'a [u8],
+        /// Whether an existing key of that name is replaced.
+        replaces: bool,
+    },
+    /// Returns the approximate memory of a key and its value as an `Integer`, or `Absent`. Releases may differ in that number,
+    /// so it cannot be nested in a command that is logged, or in any other.
+    MemoryUsage {
+        /// The key.
+        key: &'a [u8],
+    },
     /// Returns a value's length as an `Integer`, or 0 if the key is missing.
     Strlen {
         /// The key.
@@ -156,6 +199,33 @@ pub enum Command<'a> {
     Clock,
 }
 
+/// What GETDEL and GETEX do with their key.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+pub enum KeyChange {
+    /// Removes the key.
+    Delete,
+    /// Removes its deadline.
+    Persist,
+    /// Sets its deadline, as [`Command::Expire`] does.
+    Expire {
+        /// The deadline in milliseconds.
+        ms: i64,
+        /// Whether `ms` is a Unix time rather than relative to now.
+        absolute: bool,
+    },
+}
+
+impl KeyChange {
+    /// Returns the command that makes this change.
+    pub fn of(self, key: &[u8]) -> Command<'_> {
+        match self {
+            Self::Delete => Command::Del { key },
+            Self::Persist => Command::Persist { key },
+            Self::Expire { ms, absolute } => Command::Expire { key, ms, absolute, condition: None },
+        }
+    }
+}
+
 /// The options of SET.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub struct SetOptions {
@@ -213,6 +283,8 @@ impl Command<'_> {
             | Self::Exists { .. }
             | Self::MGet { .. }
             | Self::Strlen { .. }
+            | Self::GetRange { .. }
+            | Self::MemoryUsage { .. }
             | Self::Ttl { .. }
             | Self::ExpireTime { .. }
             | Self::Clock
@@ -230,6 +302,9 @@ impl Command<'_> {
             | Self::MSet { .. }
             | Self::IncrBy { .. }
             | Self::Append { .. }
+            | Self::SetRange { .. }
+            | Self::GetAnd { .. }
+            | Self::Rename { .. }
             | Self::Expire { .. }
             | Self::Persist { .. }
             | Self::Flush { .. }
@@ -245,6 +320,8 @@ impl Command<'_> {
             | Self::SetWith { .. }
             | Self::MSet { .. }
             | Self::IncrBy { .. }
+            | Self::SetRange { .. }
+            | Self::Rename { .. }
             | Self::Append { .. } => true,
             Self::Many { commands } | Self::IfUnchanged { commands, .. } | Self::Commit { commands, .. } => {
                 commands.iter().any(|command| Self::parse(command).is_ok_and(|command| command.grows()))
@@ -257,6 +334,8 @@ impl Command<'_> {
     pub fn has_short_result(&self) -> bool {
         match self {
             Self::Get { .. }
+            | Self::GetRange { .. }
+            | Self::GetAnd { .. }
             | Self::MGet { .. }
             | Self::Scan { .. }
             | Self::DbSizes

@@ -20,11 +20,14 @@ pub(crate) fn overwrite(old: &mut [u8], value: &[u8]) {
 
 /// Like `Arc::from`.
 pub(crate) fn to_shared(value: &[u8]) -> Arc<[u8]> {
-    if value.len() <= CHUNK_BYTES {
-        return value.into();
-    }
-    let mut shared = Arc::new_uninit_slice(value.len());
-    append(&mut Arc::get_mut(&mut shared).expect("a new allocation has one owner"), value);
+    if value.len() <= CHUNK_BYTES { value.into() } else { concat(&[value]) }
+}
+
+/// Like `parts.concat().into()`, with one copy.
+pub(crate) fn concat(parts: &[&[u8]]) -> Arc<[u8]> {
+    let mut shared = Arc::new_uninit_slice(parts.iter().map(|part| part.len()).sum());
+    let mut rest = Arc::get_mut(&mut shared).expect("a new allocation has one owner");
+    parts.iter().for_each(|part| append(&mut rest, part));
     // SAFETY: `append` has written as many bytes as the allocation holds.
     unsafe { shared.assume_init() }
 }

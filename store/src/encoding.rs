@@ -7,13 +7,15 @@
 //! - `IfUnchanged`: `n` bytes of watched keys, then a `Many`.
 //! - `Commit`: `n` bytes of watched keys, `[count u32]`, then the commands as strings.
 //! - `Scan`: `n` bytes of pattern, then `[cursor u64][count u32]`.
+//! - `GetRange`: `n` bytes of key, then `[from i64][to i64]`. `SetRange`: the key, then `[offset u32]` and the bytes.
+//! - `Rename`: `n` bytes of key, then the new name.
 
 use super::copy;
 use super::databases::database_of;
 use super::strings::length;
 use super::{
     COMMAND_HEADER_BYTES, COMMANDS_MAX, Command, CommandError, DATABASES, Expiry, ExpiryCondition, Fields,
-    SetCondition, SetOptions, Strings, Watched,
+    KeyChange, SetCondition, SetOptions, Strings, Watched,
 };
 use bytes::BufMut;
 
@@ -38,6 +40,12 @@ const FLUSH: u8 = 18;
 pub(super) const SCAN: u8 = 19;
 pub(super) const COMMIT: u8 = 20;
 const CLOCK: u8 = 21;
+// The codes up to 26 are those of `scripting`. The following ones need protocol version 4.
+const GET_RANGE: u8 = 27;
+const SET_RANGE: u8 = 28;
+const GET_AND: u8 = 29;
+const RENAME: u8 = 30;
+const MEMORY_USAGE: u8 = 31;
 
 // Flags of SET.
 const CONDITION: u8 = 0b11;
@@ -50,6 +58,11 @@ const IN_MS: u8 = 2 << 3;
 const AT_MS: u8 = 3 << 3;
 // Flags of EXPIRE and TTL.
 const ABSOLUTE: u8 = 1 << 3;
+// Flags of GET_AND. Without one, it deletes the key.
+const THEN_PERSIST: u8 = 1;
+const THEN_EXPIRE: u8 = 2;
+// The flag of RENAME.
+const REPLACES: u8 = 1;
 // The flags of DB_SIZE, SCAN and FLUSH hold a database number. DB_SIZE and FLUSH also accept this value.
 const ALL_DATABASES: u8 = 0xff;
 
@@ -76,7 +89,8 @@ impl<'a> Command<'a> {
         let [operation, flags] = fields.array()?;
         let n = fields.u32()?;
         let flags_are_valid = match operation {
-            SET | EXPIRE => true,
+            SET | EXPIRE | GET_AND => true,
+            RENAME => flags & !REPLACES == 0,
             TTL => flags & !ABSOLUTE == 0,
             SCAN => usize::from(flags) < DATABASES,
             DB_SIZE | FLUSH => usize::from(flags) < DATABASES || flags == ALL_DATABASES,
@@ -96,7 +110,7 @@ impl<'a> Command<'a> {
             WATCH => return Ok(Self::Watch { keys: Strings::parse(n, fields.rest())? }),
             IF_UNCHANGED => return Self::parse_if_unchanged(fields.bytes(n)?, fields.rest()),
             COMMIT => return Self::parse_commit(fields.bytes(n)?, fields),
-            CLOCK => {}
+            CLOCK | GET_RANGE..=MEMORY_USAGE => {}
             GET | SET | DEL | INCR_BY | APPEND | STRLEN | EXPIRE | PERSIST | TTL | DB_SIZE | SCAN | FLUSH => {
             }
             _ => return Err(CommandError::UnknownOperation(operation)),
@@ -113,6 +127,11 @@ impl<'a> Command<'a> {
                 });
             }
             APPEND => return Ok(Self::Append { key, value: fields.rest() }),
+            SET_RANGE => return Ok(Self::SetRange { key, offset: fields.u32()?, value: fields.rest() }),
+            RENAME => return Ok(Self::Rename { key, to: fields.rest(), replaces: flags == REPLACES }),
+            MEMORY_USAGE => Self::MemoryUsage { key },
+            GET_RANGE => Self::GetRange { key, from: fields.i64()?, to: fields.i64()? },
+            GET_AND => Self::GetAnd { key, then: KeyChange::parse(flags, &mut fields)? },
             INCR_BY => Self::IncrBy { key, delta: fields.i64()? },
             EXPIRE => {
                 let condition = ExpiryCondition::parse(flags & !ABSOLUTE)?;
@@ -142,7 +161,9 @@ impl<'a> Command<'a> {
     fn parse_many(count: u32, bytes: &'a [u8]) -> Result<Self, CommandError> {
         let commands = Strings::parse_with(count, bytes, |command| match command {
             _ if Self::parse_plain(command).is_some() => Ok(()),
-            [MANY | WATCH | IF_UNCHANGED | COMMIT, ..] => Err(CommandError::Nested),
+            [MANY | WATCH | IF_UNCHANGED | COMMIT | SET_RANGE..=MEMORY_USAGE, ..] => {
+                Err(CommandError::Nested)
+            }
             _ => Self::parse_any(command).map(drop),
         })?;
         Ok(Self::Many { commands })
@@ -186,7 +207,7 @@ impl<'a> Command<'a> {
     /// database 0.
     pub fn is_version_gated(command: &[u8]) -> bool {
         match command {
-            [WATCH | IF_UNCHANGED | FLUSH | SCAN | COMMIT | CLOCK, ..] => true,
+            [WATCH | IF_UNCHANGED | FLUSH | SCAN | COMMIT | CLOCK | GET_RANGE..=MEMORY_USAGE, ..] => true,
             [TTL | DB_SIZE, flags, ..] => *flags != 0,
             [EXPIRE, flags, ..] if flags & !ABSOLUTE == ExpiryCondition::EarlierThanSome as u8 => true,
             [MANY, _, a, b, c, d, commands @ ..] => {
@@ -197,6 +218,25 @@ impl<'a> Command<'a> {
                 command.keys().is_some_and(|keys| keys.into_iter().any(has_database_prefix))
             }),
             _ => command.get(COMMAND_HEADER_BYTES..).is_some_and(has_database_prefix),
+        }
+    }
+
+    /// Returns whether the command, or one that it contains, is unknown to releases before 0.2.0.
+    #[inline]
+    pub fn needs_version_4(command: &[u8]) -> bool {
+        let is_new = |command: &[u8]| matches!(command, [GET_RANGE..=MEMORY_USAGE, ..]);
+        let many = match command {
+            [IF_UNCHANGED, _, a, b, c, d, rest @ ..] => {
+                rest.get(u32::from_le_bytes([*a, *b, *c, *d]) as usize..)
+            }
+            _ => Some(command),
+        };
+        match many {
+            Some([MANY, _, a, b, c, d, commands @ ..]) => {
+                Strings::parse(u32::from_le_bytes([*a, *b, *c, *d]), commands)
+                    .is_ok_and(|commands| commands.iter().any(is_new))
+            }
+            _ => is_new(command),
         }
     }
 
@@ -264,6 +304,31 @@ impl<'a> Command<'a> {
                 copy::append(out, value);
                 Ok(())
             }
+            Self::GetRange { key, from, to } => {
+                put_key(out, GET_RANGE, 0, key)?;
+                out.put_i64_le(from);
+                out.put_i64_le(to);
+                Ok(())
+            }
+            Self::SetRange { key, offset, value } => {
+                put_key(out, SET_RANGE, 0, key)?;
+                out.put_u32_le(offset);
+                copy::append(out, value);
+                Ok(())
+            }
+            Self::GetAnd { key, then: KeyChange::Delete } => put_key(out, GET_AND, 0, key),
+            Self::GetAnd { key, then: KeyChange::Persist } => put_key(out, GET_AND, THEN_PERSIST, key),
+            Self::GetAnd { key, then: KeyChange::Expire { ms, absolute } } => {
+                put_key(out, GET_AND, THEN_EXPIRE | if absolute { ABSOLUTE } else { 0 }, key)?;
+                out.put_i64_le(ms);
+                Ok(())
+            }
+            Self::Rename { key, to, replaces } => {
+                put_key(out, RENAME, if replaces { REPLACES } else { 0 }, key)?;
+                out.put_slice(to);
+                Ok(())
+            }
+            Self::MemoryUsage { key } => put_key(out, MEMORY_USAGE, 0, key),
             Self::IncrBy { key, delta } => {
                 put_key(out, INCR_BY, 0, key)?;
                 out.put_i64_le(delta);
@@ -336,6 +401,19 @@ impl SetOptions {
             Expiry::At(ms) => (AT_MS, Some(ms)),
         };
         (condition | expiry | if self.return_old { RETURN_OLD } else { 0 }, ms)
+    }
+}
+
+impl KeyChange {
+    fn parse(flags: u8, fields: &mut Fields<'_>) -> Result<Self, CommandError> {
+        match flags {
+            0 => Ok(Self::Delete),
+            THEN_PERSIST => Ok(Self::Persist),
+            _ if flags & !ABSOLUTE == THEN_EXPIRE => {
+                Ok(Self::Expire { ms: fields.i64()?, absolute: flags & ABSOLUTE != 0 })
+            }
+            _ => Err(CommandError::Options { operation: GET_AND, flags }),
+        }
     }
 }
 

@@ -2,8 +2,8 @@
 
 use super::outcome::{Results, SHORT_ENTRY_BYTES, Values};
 use super::{
-    COMMAND_HEADER_BYTES, Command, DATABASES, Expiry, ExpiryCondition, Failure, KvStore, Outcome,
-    SetCondition, SetOptions, Strings, VALUE_BYTES_MAX,
+    COMMAND_HEADER_BYTES, Command, DATABASES, Expiry, ExpiryCondition, Failure, KeyChange, KvStore, Outcome,
+    PAIR_MEMORY_BYTES, SetCondition, SetOptions, Strings, VALUE_BYTES_MAX,
 };
 
 /// The longest result of a read: two values of maximum length, plus framing.
@@ -122,6 +122,12 @@ impl KvStore {
                 Some(_) => Outcome::Failure(Failure::ResultTooLong),
                 None => Outcome::Absent,
             },
+            Command::GetRange { key, from, to } => {
+                match range(self.get(key).map_or(&[], |pair| &pair.value), from, to) {
+                    bytes if fits(bytes.len()) => Outcome::Value(bytes),
+                    _ => Outcome::Failure(Failure::ResultTooLong),
+                }
+            }
             Command::MGet { keys } => {
                 let values = || keys.iter().map(|key| self.get(key).map(|pair| &*pair.value));
                 // Check the size before encoding, because a key may be repeated many times.
@@ -132,6 +138,9 @@ impl KvStore {
             }
             Command::Exists { keys } => integer(keys.iter().filter(|key| self.get(key).is_some()).count()),
             Command::Strlen { key } => integer(self.get(key).map_or(0, |pair| pair.value.len())),
+            Command::MemoryUsage { key } => self.get(key).map_or(Outcome::Absent, |pair| {
+                integer(key.len() + pair.value.len() + PAIR_MEMORY_BYTES as usize)
+            }),
             Command::Ttl { key } => expiry(key, time_ms),
             Command::ExpireTime { key } => expiry(key, 0),
             Command::Clock => Outcome::Integer(self.clock_ms() as i64),
@@ -184,6 +193,11 @@ impl KvStore {
             }
             Command::IncrBy { key, delta } => self.incr_by(key, delta).map(Outcome::Integer),
             Command::Append { key, value } => self.append(key, value).map(Outcome::Integer),
+            Command::SetRange { key, offset, value } => {
+                self.set_range(key, offset as usize, value).map(Outcome::Integer)
+            }
+            Command::Rename { key, to, replaces } => self.rename(key, to, replaces),
+            Command::GetAnd { key, then } => return self.get_and(key, then, bytes_max, result),
             Command::Expire { key, ms, absolute, condition } => {
                 self.expire(key, ms, absolute, condition).map(|done| Outcome::Integer(done.into()))
             }
@@ -198,14 +212,19 @@ impl KvStore {
         outcome.unwrap_or_else(Outcome::Failure).encode(result);
     }
 
-    /// Stores a pair after checking the size limits. A deadline in the past removes the key.
-    fn put(&mut self, key: &[u8], value: &[u8], deadline_ms: Option<u64>) -> Result<(), Failure> {
-        if value.len() > VALUE_BYTES_MAX {
+    fn check_room(&self, key: &[u8], value_bytes: usize) -> Result<(), Failure> {
+        if value_bytes > VALUE_BYTES_MAX {
             return Err(Failure::ValueTooLong);
         }
-        if self.is_full(key.len() + value.len(), 1) {
+        if self.is_full(key.len() + value_bytes, 1) {
             return Err(Failure::OutOfMemory);
         }
+        Ok(())
+    }
+
+    /// Stores a pair after checking the size limits. A deadline in the past removes the key.
+    fn put(&mut self, key: &[u8], value: &[u8], deadline_ms: Option<u64>) -> Result<(), Failure> {
+        self.check_room(key, value.len())?;
         if deadline_ms.is_some_and(|at| at <= self.clock_ms()) {
             self.remove(key);
         } else {
@@ -257,6 +276,31 @@ impl KvStore {
             result.truncate(start);
             failure.encode(result);
         }
+    }
+
+    fn get_and(&mut self, key: &[u8], then: KeyChange, bytes_max: usize, result: &mut Vec<u8>) {
+        let is_failure = |result: &[u8]| matches!(Outcome::parse(result), Ok(Outcome::Failure(_)));
+        let start = result.len();
+        self.execute_read(&Command::Get { key }, 0, bytes_max, result);
+        let end = result.len();
+        if !is_failure(&result[start..]) {
+            self.execute_write(&then.of(key), usize::MAX, result);
+            // Keep the value, unless the change has failed.
+            result.drain(if is_failure(&result[end..]) { start..end } else { end..result.len() });
+        }
+    }
+
+    fn rename(&mut self, key: &[u8], to: &[u8], replaces: bool) -> Result<Outcome<'static>, Failure> {
+        let pair = self.get(key).cloned().ok_or(Failure::NoSuchKey)?;
+        if !replaces && self.get(to).is_some() {
+            return Ok(Outcome::Absent);
+        }
+        if key != to {
+            self.check_room(to, 0)?;
+            self.remove(key);
+            self.set(to, &pair.value, pair.deadline_ms);
+        }
+        Ok(Outcome::Done)
     }
 
     /// Converts a time into an absolute deadline. Times before the Unix epoch are clamped, and still lie in the past.
@@ -315,17 +359,34 @@ impl KvStore {
     }
 
     fn append(&mut self, key: &[u8], suffix: &[u8]) -> Result<i64, Failure> {
-        let old = self.get(key);
-        let deadline_ms = old.and_then(|pair| pair.deadline_ms);
-        let old = old.map_or(&[][..], |pair| &pair.value);
-        let length = old.len() + suffix.len();
-        if length > VALUE_BYTES_MAX {
-            return Err(Failure::ValueTooLong);
+        self.set_range(key, self.get(key).map_or(0, |pair| pair.value.len()), suffix)
+    }
+
+    fn set_range(&mut self, key: &[u8], offset: usize, bytes: &[u8]) -> Result<i64, Failure> {
+        let old_length = self.get(key).map(|pair| pair.value.len());
+        if offset > old_length.unwrap_or(0) {
+            return Err(Failure::OffsetBeyondEnd);
         }
-        let value = [old, suffix].concat();
-        self.put(key, &value, deadline_ms)?;
+        let length = old_length.unwrap_or(0).max(offset + bytes.len());
+        self.check_room(key, length)?;
+        match old_length {
+            Some(_) => self.patch(key, offset, bytes),
+            None => self.set(key, bytes, None),
+        }
         Ok(length as i64)
     }
+}
+
+/// Returns the bytes that GETRANGE does. Negative indexes count from the end. A range that ends before the start of the value yields the first byte, as in
+/// Redis 8.8. Some versions of Redis return nothing.
+pub fn range(value: &[u8], from: i64, to: i64) -> &[u8] {
+    let length = value.len() as i64;
+    if from < 0 && to < 0 && from > to {
+        return &[];
+    }
+    let [from, last] =
+        [from, to].map(|at| if at < 0 { (length + at).max(0) } else { at.min(length) } as usize);
+    value.get(from..value.len().min(last + 1)).unwrap_or_default()
 }
 
 /// Parses an integer as Redis does: no plus sign, leading zeros or spaces.

@@ -90,6 +90,31 @@ impl Keyspace {
         self.reindex(name, old, deadline_ms, clock_ms);
     }
 
+    /// Writes `bytes` into a value. The pair's hash is a chain over the length and all bytes, so it must be computed anew.
+    pub(crate) fn patch(
+        &mut self,
+        name: KeyRef<'_>,
+        key_hash: HashChain,
+        offset: usize,
+        bytes: &[u8],
+        unused: &mut UnusedMemory,
+    ) {
+        let pair = self.pairs.get_mut(name).expect("the pair exists");
+        let (old_length, end) = (pair.value.len(), offset + bytes.len());
+        self.digest = self.digest.wrapping_sub(pair.hash());
+        match Arc::get_mut(&mut pair.value).and_then(|value| value.get_mut(offset..end)) {
+            Some(old) => copy::overwrite(old, bytes),
+            None => {
+                pair.value =
+                    copy::concat(&[&pair.value[..offset], bytes, &pair.value[end.min(old_length)..]]);
+                unused.on_value_replaced(old_length, pair.value.len());
+                self.bytes += (pair.value.len() - old_length) as u64;
+            }
+        }
+        pair.key_value_hash = key_hash.bytes(&pair.value);
+        self.digest = self.digest.wrapping_add(pair.hash());
+    }
+
     /// Changes a pair's deadline without copying its value. Returns whether the pair exists.
     pub(crate) fn update_deadline(
         &mut self,

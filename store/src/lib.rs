@@ -46,10 +46,10 @@ mod watches;
 pub mod workload;
 
 pub use command::{
-    COMMAND_HEADER_BYTES, COMMANDS_MAX, Command, Expiry, ExpiryCondition, SetCondition, SetOptions,
+    COMMAND_HEADER_BYTES, COMMANDS_MAX, Command, Expiry, ExpiryCondition, KeyChange, SetCondition, SetOptions,
 };
 pub use databases::DATABASES;
-pub use execute::{READ_RESULT_BYTES_MAX, SHORT_COMMANDS_MAX, WRITE_RESULT_BYTES_MAX, integer};
+pub use execute::{READ_RESULT_BYTES_MAX, SHORT_COMMANDS_MAX, WRITE_RESULT_BYTES_MAX, integer, range};
 pub use outcome::{Failure, Outcome};
 pub use pairs::{KvStore, PAIR_MEMORY_BYTES, Pair, Pairs};
 pub use scan::SCAN_KEYS_MAX;

@@ -47,6 +47,12 @@ pub enum Failure {
     /// Matching the pattern against a key exceeds the work limit.
     #[error("this pattern is too expensive to match against keys of this length")]
     PatternTooHard = 7,
+    /// The bytes to set would leave a gap behind the value.
+    #[error("offset is beyond the end of the value")]
+    OffsetBeyondEnd = 8,
+    /// The key to rename does not exist.
+    #[error("no such key")]
+    NoSuchKey = 9,
 }
 
 impl Failure {
@@ -59,6 +65,8 @@ impl Failure {
             5 => Self::OutOfMemory,
             6 => Self::ResultTooLong,
             7 => Self::PatternTooHard,
+            8 => Self::OffsetBeyondEnd,
+            9 => Self::NoSuchKey,
             _ => return Err(CommandError::Result),
         })
     }

@@ -196,6 +196,14 @@ impl KvStore {
         }
     }
 
+    /// Writes `bytes` into the value of a live pair. `offset` must not exceed its length.
+    pub(super) fn patch(&mut self, key: &[u8], offset: usize, bytes: &[u8]) {
+        let name = KeyRef::new(key);
+        self.watches.touch(name.hash);
+        let (keyspace, unused) = self.keyspace_of(key);
+        keyspace.patch(name, key_hash(key), offset, bytes, unused);
+    }
+
     /// Hashes a pair for the next call of [`Self::set`].
     pub(super) fn prehash_pair(&mut self, key: &[u8], value: &[u8], beside: &mut dyn HashBeside) {
         let hash = beside.hash(key_hash(key), value, self.get(key).map_or(&[], |pair| &pair.value));

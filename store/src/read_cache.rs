@@ -44,11 +44,16 @@ impl<'a> Command<'a> {
             | Self::Del { key }
             | Self::IncrBy { key, .. }
             | Self::Append { key, .. }
+            | Self::GetRange { key, .. }
+            | Self::SetRange { key, .. }
+            | Self::GetAnd { key, .. }
+            | Self::MemoryUsage { key }
             | Self::Expire { key, .. }
             | Self::Persist { key } => vec![key],
             Self::DelMany { keys } | Self::Exists { keys } | Self::MGet { keys } | Self::Watch { keys } => {
                 keys.iter().collect()
             }
+            Self::Rename { key, to, .. } => vec![key, to],
             Self::Clock => Vec::new(),
             Self::MSet { pairs } => pairs.iter().step_by(2).collect(),
             Self::Many { commands } | Self::IfUnchanged { commands, .. } | Self::Commit { commands, .. } => {

@@ -129,7 +129,11 @@ impl StateMachine for KvStore {
     }
 
     fn required_protocol_version(&self, request: &[u8]) -> u8 {
-        if ScriptCommand::is_script_command(request) { 3 } else { 1 }
+        match request {
+            _ if ScriptCommand::is_script_command(request) => 3,
+            _ if Command::needs_version_4(request) => 4,
+            _ => 1,
+        }
     }
 
     fn grows(&self, command: &[u8]) -> bool {

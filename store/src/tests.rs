@@ -5,6 +5,7 @@ mod model;
 mod pattern;
 mod scripting;
 mod snapshot;
+mod version_4;
 mod watch;
 
 use super::*;

@@ -37,6 +37,14 @@ fn store_and_read_back(mut spec: Spec) {
     assert_eq!(c.call(&["APPEND", "small", &other[1..]]), format!(":{MIB}"));
     assert!(leader.call(&["GET", "small"]) == format!("s{}", &other[1..]));
     assert_eq!(c.call(&["APPEND", "big", "x"]), "-ERR string exceeds maximum allowed size");
+    // The store patches a value in place, but pads one and returns a long one only through an optimistic round.
+    assert_eq!(b.call(&["SETRANGE", "m", "1", "XY"]), format!(":{MIB}"));
+    assert_eq!(b.call(&["GETRANGE", "m", "0", "3"]), format!("{}XY{}", &big[..1], &big[3..4]));
+    assert_eq!(b.call(&["RENAME", "m", "moved"]), "+OK");
+    assert!(b.call(&["GETEX", "moved", "EX", "1000"])[3..] == big[3..]);
+    assert!(b.call(&["GETDEL", "moved"])[3..] == big[3..]);
+    assert_eq!(b.call(&["SETRANGE", "moved", "2", "x"]), ":3");
+    assert_eq!([(); 2].map(|()| b.call(&["GETDEL", "moved"])), ["\0\0x", "(nil)"]);
     // Kill the leader while a third value is in flight.
     let third = value(3, MIB);
     c.send(&super::request(&[b"SET", b"third", third.as_bytes()]));

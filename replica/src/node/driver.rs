@@ -396,7 +396,7 @@ impl Driver {
         if let Some(local) = &mut self.local {
             // Publish the status first, so that a caller never sees a status that is older than its response.
             local.status.iter_mut().for_each(|status| status.publish(&self.replica));
-            local.transport.set_volumes_full(self.replica.has_full_volumes());
+            local.transport.publish(self.replica.has_full_volumes(), self.replica.protocol_version());
             local.flush();
         }
     }

@@ -5,7 +5,7 @@
 //! full queue drops packets, and the session retries.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -43,6 +43,7 @@ struct Shared {
     inline_runner: OnceLock<InlineRunner>,
     was_rung: AtomicBool,
     volumes_full: AtomicBool,
+    protocol_version: AtomicU8,
     /// The number of datagrams that all clients have sent.
     sent: AtomicUsize,
 }
@@ -72,6 +73,7 @@ impl LocalTransport {
             inline_runner: OnceLock::new(),
             was_rung: AtomicBool::new(false),
             volumes_full: AtomicBool::new(false),
+            protocol_version: AtomicU8::new(0),
             sent: AtomicUsize::new(0),
         }))
     }
@@ -80,10 +82,13 @@ impl LocalTransport {
         self.0.queue.busy_poll.set_slice(time);
     }
 
-    pub(super) fn set_volumes_full(&self, are_full: bool) {
+    pub(super) fn publish(&self, are_full: bool, protocol_version: u8) {
         // A store would take the cache line from the clients' threads.
         if self.0.volumes_full.load(Ordering::Relaxed) != are_full {
             self.0.volumes_full.store(are_full, Ordering::Relaxed);
+        }
+        if self.0.protocol_version.load(Ordering::Relaxed) != protocol_version {
+            self.0.protocol_version.store(protocol_version, Ordering::Relaxed);
         }
     }
 
@@ -213,6 +218,11 @@ impl LocalClient {
     /// See [`Status::volumes_full`](crate::Status::volumes_full).
     pub fn volumes_full(&self) -> bool {
         self.transport.0.volumes_full.load(Ordering::Relaxed)
+    }
+
+    /// See [`Status::protocol_version`](crate::Status::protocol_version).
+    pub fn protocol_version(&self) -> u8 {
+        self.transport.0.protocol_version.load(Ordering::Relaxed)
     }
 
     /// Queues a session's datagram for the member, which processes it by the next [`LocalTransport::ring`] at the latest.

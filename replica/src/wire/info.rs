@@ -15,7 +15,8 @@ impl Version {
     pub(crate) const RECONFIGURATION: Self = Self(2);
     /// Release 0.1.2 adds the permanent removal of members.
     pub(crate) const REMOVAL: Self = Self(3);
-    /// Release 0.2.0 adds snapshots that keep `Some(None)` (M17). It also reads the application's name in a handshake (M18).
+    /// Release 0.2.0 adds snapshots that keep `Some(None)` (M17). It also reads the application's name in a handshake (M18),
+    /// and its store has further commands.
     pub(crate) const EXACT_SNAPSHOTS: Self = Self(4);
     pub(crate) const LATEST: Self = Self::EXACT_SNAPSHOTS;
 

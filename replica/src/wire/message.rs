@@ -46,6 +46,7 @@ use super::fields::{check_length, check_reserved, encode_length, is_zero, split}
 use super::recovery::{self, Datagram, RecoveryRequest, RecoveryStatus};
 pub use change_reply::{ADMIN_DATAGRAM_BYTES, ChangeReply, ChangeStatus};
 pub use conditional::{Conditions, Write};
+pub(crate) use fragment::LOCAL_PACKET_BYTES_MAX;
 pub use fragment::{
     FRAGMENT_HEADER_BYTES, Fragment, FragmentAck, WINDOW_FRAGMENTS, checksum, window, window_end,
 };

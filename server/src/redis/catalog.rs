@@ -10,7 +10,7 @@ use super::outcome::{Args, Refusal, Shape};
 use super::sandbox::Sandbox;
 use super::wait::Wait;
 use super::wire::Reply;
-use crate::store::{Command as C, Strings};
+use crate::store::{Command as C, KeyChange, Strings};
 
 /// A supported command.
 #[derive(Debug)]
@@ -28,6 +28,8 @@ pub(crate) struct Entry {
 pub(crate) enum Handler {
     /// Translated into one store command. The [`Shape`] says how its result becomes a reply.
     Store(for<'a> fn(Args<'a>) -> Result<(C<'a>, Shape), Refusal>),
+    /// Like `Store`, but the store may [leave the command](super::direct) to optimistic execution.
+    Direct(for<'a> fn(Args<'a>) -> Result<(C<'a>, Shape), Refusal>),
     /// Built from other commands and [executed optimistically](super::optimistic).
     Composed(fn(&mut Sandbox, Args<'_>) -> Result<Reply, Refusal>),
     /// Answered by the connection itself, without replication.
@@ -66,12 +68,12 @@ commands! {
     "setex", 3..=3, First, Store(|a| options::setex_command("setex", a, 1000));
     "psetex", 3..=3, First, Store(|a| options::setex_command("psetex", a, 1));
     "getset", 2..=2, First, Store(|a| options::set_command(a[0], a[1], &[b"GET"]));
-    "getdel", 1..=1, First, Composed(composed::getdel);
-    "getex", 1..=ANY, First, Composed(composed::getex);
+    "getdel", 1..=1, First, Direct(|a| Ok((C::GetAnd { key: a[0], then: KeyChange::Delete }, Shape::Bulk)));
+    "getex", 1..=ANY, First, Direct(options::getex_command);
     "append", 2..=2, First, Store(|a| Ok((C::Append { key: a[0], value: a[1] }, Shape::Integer)));
     "strlen", 1..=1, First, Store(|a| Ok((C::Strlen { key: a[0] }, Shape::Integer)));
     "getrange", 3..=3, First, Store(|a| Ok((C::Get { key: a[0] }, Shape::Range(number(a[1])?, number(a[2])?))));
-    "setrange", 3..=3, First, Composed(composed::setrange);
+    "setrange", 3..=3, First, Direct(options::setrange_command);
     "mget", 1..=ANY, All, Store(|a| Ok((C::MGet { keys: Strings::new(a) }, Shape::Array)));
     "mset", 2..=ANY, Pairs, Store(|a| Ok((C::MSet { pairs: Strings::new(a) }, Shape::Ok)));
     "msetnx", 2..=ANY, Pairs, Composed(composed::msetnx);
@@ -87,10 +89,10 @@ commands! {
     "exists", 1..=ANY, All, Store(|a| Ok((C::Exists { keys: Strings::new(a) }, Shape::Integer)));
     "touch", 1..=ANY, All, Store(|a| Ok((C::Exists { keys: Strings::new(a) }, Shape::Integer)));
     "type", 1..=1, First, Store(|a| Ok((C::Exists { keys: Strings::new(a) }, Shape::Type)));
-    "rename", 2..=2, FirstTwo, Composed(composed::rename);
-    "renamenx", 2..=2, FirstTwo, Composed(composed::renamenx);
+    "rename", 2..=2, FirstTwo, Direct(|a| Ok((C::Rename { key: a[0], to: a[1], replaces: true }, Shape::Ok)));
+    "renamenx", 2..=2, FirstTwo, Direct(|a| Ok((C::Rename { key: a[0], to: a[1], replaces: false }, Shape::Flag)));
     "copy", 2..=ANY, FirstTwo, Composed(composed::copy);
-    "memory", 1..=ANY, Second, Composed(composed::memory);
+    "memory", 1..=ANY, Second, Direct(options::memory_command);
 
     "scan", 1..=ANY, No, Store(|a| Ok((options::scan(a[0], &a[1..])?, Shape::Keys)));
     "keys", 1..=1, No, KeyScan;
@@ -188,7 +190,7 @@ impl Entry {
     pub(crate) fn execute(&self, sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
         let prefixed = PrefixedArgs::new(sandbox.database, self.keys, args);
         match (self.handler, self.name, args) {
-            (Handler::Store(translate), name, _) => {
+            (Handler::Store(translate) | Handler::Direct(translate), name, _) => {
                 let prefixed = prefixed.get();
                 let (command, shape) = translate(&prefixed)?;
                 sandbox.apply(in_database(sandbox.database, command), shape, name)

@@ -12,6 +12,7 @@ mod watch;
 
 use super::catalog::Entry;
 use super::closing::Closing;
+use super::direct::Direct;
 use super::local::{Client, NO_AUTH};
 use super::optimistic::Scheduler;
 use super::pipeline::Pipeline;
@@ -84,6 +85,7 @@ pub struct Connection<S = TcpStream> {
     watched: WatchState,
     /// The table entry of the previous store command, cached because the next command is often the same.
     last_command: Option<&'static Entry>,
+    direct: Direct,
 }
 
 /// Shuts down writing and drains the input. Closing with unread input would send a reset, and the client
@@ -138,6 +140,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             transaction: None,
             watched: WatchState::default(),
             last_command: None,
+            direct: Direct::default(),
         }
     }
 

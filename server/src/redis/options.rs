@@ -1,7 +1,9 @@
 //! Parses command arguments. As in Redis, options can come in any order.
 
 use super::outcome::{Args, Refusal, Shape};
-use crate::store::{Command, Expiry, ExpiryCondition, SetCondition, SetOptions, Strings, integer};
+use crate::store::{
+    Command, Expiry, ExpiryCondition, KeyChange, SetCondition, SetOptions, Strings, VALUE_BYTES_MAX, integer,
+};
 
 type Translated<'a> = Result<(Command<'a>, Shape), Refusal>;
 
@@ -33,6 +35,44 @@ pub(super) fn expire_command<'a>(name: &str, args: Args<'a>) -> Translated<'a> {
     let ms = milliseconds(name, args[1], if name.starts_with('p') { 1 } else { 1000 })?;
     let (absolute, condition) = (name.ends_with("at"), parse_expire_condition(&args[2..])?);
     Ok((Command::Expire { key: args[0], ms, absolute, condition }, Shape::Integer))
+}
+
+pub(super) fn getex_command(args: Args<'_>) -> Translated<'_> {
+    let (key, option) = (args[0], args.get(1).map(|option| option.to_ascii_uppercase()));
+    let then = match (option.as_deref(), args) {
+        (None, _) => return Ok((Command::Get { key }, Shape::Bulk)),
+        (Some(b"PERSIST"), [_, _]) => KeyChange::Persist,
+        (Some(unit @ (b"EX" | b"PX" | b"EXAT" | b"PXAT")), [_, _, time]) => {
+            let ms = positive_ms("getex", time, if unit.starts_with(b"E") { 1000 } else { 1 })?;
+            KeyChange::Expire { ms, absolute: unit.ends_with(b"AT") }
+        }
+        _ => return Err(SYNTAX),
+    };
+    Ok((Command::GetAnd { key, then }, Shape::Bulk))
+}
+
+pub(super) fn setrange_command(args: Args<'_>) -> Translated<'_> {
+    let (key, value) = (args[0], args[2]);
+    let offset =
+        usize::try_from(number(args[1])?).map_err(|_| Refusal::Plain("ERR offset is out of range"))?;
+    match offset.saturating_add(value.len()) {
+        _ if value.is_empty() => Ok((Command::Strlen { key }, Shape::Integer)),
+        ..=VALUE_BYTES_MAX => Ok((Command::SetRange { key, offset: offset as u32, value }, Shape::Integer)),
+        _ => Err(Refusal::Plain("ERR string exceeds maximum allowed size (1 MiB)")),
+    }
+}
+
+pub(super) fn memory_command(args: Args<'_>) -> Translated<'_> {
+    let key = match args {
+        _ if !args[0].eq_ignore_ascii_case(b"usage") => {
+            return Err(Refusal::Plain("ERR MEMORY supports only USAGE"));
+        }
+        [_] => return Err(Refusal::Plain("ERR wrong number of arguments for 'memory|usage' command")),
+        [_, key] => key,
+        [_, key, flag, count] if flag.eq_ignore_ascii_case(b"samples") => number(count).map(|_| key)?,
+        _ => return Err(SYNTAX),
+    };
+    Ok((Command::MemoryUsage { key }, Shape::Integer))
 }
 
 pub(super) fn delete(keys: Args<'_>) -> Translated<'_> {
@@ -140,7 +180,7 @@ pub(super) fn scan<'a>(cursor: &[u8], args: &[&'a [u8]]) -> Result<Command<'a>, 
 }
 
 /// Parses a positive time into milliseconds.
-pub(super) fn positive_ms(command: &str, number: &[u8], unit_ms: i64) -> Result<i64, Refusal> {
+fn positive_ms(command: &str, number: &[u8], unit_ms: i64) -> Result<i64, Refusal> {
     milliseconds(command, number, unit_ms)
         .and_then(|ms| if ms > 0 { Ok(ms) } else { Err(invalid_expiry(command)) })
 }

@@ -2,7 +2,7 @@
 
 use super::wire::Reply;
 use crate::store::databases::database_of;
-use crate::store::{CommandError, Failure, Outcome};
+use crate::store::{CommandError, Failure, Outcome, range};
 
 /// The arguments after a command's name.
 pub(crate) type Args<'a> = &'a [&'a [u8]];
@@ -18,7 +18,7 @@ pub enum Shape {
     Ok,
     /// The value or nil.
     Bulk,
-    /// An integer.
+    /// An integer, or nil for a missing key.
     Integer,
     /// 1 if the command took effect, and 0 otherwise.
     Flag,
@@ -106,7 +106,7 @@ impl Shape {
         match (self, outcome) {
             (_, Outcome::Failure(failure)) => Reply::Error(failure_text(name, failure)),
             (Self::Ok, Outcome::Done) => Reply::OK,
-            (Self::Ok | Self::Bulk, Outcome::Absent) => Reply::Null,
+            (Self::Ok | Self::Bulk | Self::Integer, Outcome::Absent) => Reply::Null,
             (Self::Bulk, Outcome::Value(value)) => bulk(value),
             (Self::Integer, Outcome::Integer(number)) => Reply::Integer(number),
             (Self::Flag, Outcome::Done) => Reply::Integer(1),
@@ -129,18 +129,6 @@ impl Shape {
             _ => Reply::Error("ERR the group's response does not match this command".to_owned()),
         }
     }
-}
-
-/// The bytes that GETRANGE returns. A range that ends before the start of the value yields the first byte, as in
-/// Redis 8.8. Some versions of Redis return nothing.
-fn range(value: &[u8], from: i64, to: i64) -> &[u8] {
-    let length = value.len() as i64;
-    if from < 0 && to < 0 && from > to {
-        return &[];
-    }
-    let [from, last] =
-        [from, to].map(|at| if at < 0 { (length + at).max(0) } else { at.min(length) } as usize);
-    value.get(from..value.len().min(last + 1)).unwrap_or_default()
 }
 
 fn failure_text(name: &str, failure: Failure) -> String {

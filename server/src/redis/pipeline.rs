@@ -65,6 +65,12 @@ enum Slot {
     Pending(PendingCommand),
 }
 
+impl Slot {
+    fn pending(&mut self) -> Option<&mut PendingCommand> {
+        if let Self::Pending(pending) = self { Some(pending) } else { None }
+    }
+}
+
 #[derive(Clone, Debug)]
 struct PendingCommand {
     /// The command's range in the pipeline's command buffer.
@@ -127,6 +133,15 @@ impl Pipeline {
         command: &Command<'_>,
         shape: Shape,
     ) -> Result<bool, String> {
+        // From protocol version 4, the store cuts out the range itself.
+        let range;
+        let (command, shape) = match (command, shape) {
+            (&Command::Get { key }, Shape::Range(from, to)) if self.remote.has_version_4() => {
+                range = Command::GetRange { key, from, to };
+                (&range, Shape::Bulk)
+            }
+            unchanged => unchanged,
+        };
         let at = self.commands.push(command).map_err(|error| format!("ERR {error}"))?;
         let group = self.remote.group();
         if let Err(error) = group.check(self.commands.get(at.clone())) {
@@ -337,7 +352,17 @@ impl Pipeline {
             // `verb` classifies the command as a read or a write.
             Kind::Alone => KvStore::verb(command),
         };
-        let result = match self.remote.request_as(kind, command).await {
+        let mut result = self.remote.request_as(kind, command).await;
+        // Members learn the group's version one by one, and the leader need not be the first.
+        if let Err(RequestError::NotUpgraded | RequestError::Refused) = result
+            && let Ok(Command::GetRange { key, from, to }) = Command::parse(command)
+            && let Ok(get) = (Command::Get { key }).encoded()
+            && let Some(pending) = self.slots.iter_mut().find_map(Slot::pending)
+        {
+            pending.shape = Shape::Range(from, to);
+            result = self.remote.request_as(kind, &get).await;
+        }
+        let result = match result {
             Ok(result) => result,
             // The leader rejects the whole batch if it rejects one command.
             Err(RequestError::Full | RequestError::NotUpgraded | RequestError::Refused) if count > 1 => {

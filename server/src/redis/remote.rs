@@ -116,6 +116,11 @@ impl Remote {
         self.in_process.as_ref().is_some_and(|(_, client)| client.volumes_full())
     }
 
+    /// Whether the member in this process knows the group to have protocol version 4.
+    pub(super) fn has_version_4(&self) -> bool {
+        self.in_process.as_ref().is_some_and(|(_, client)| client.protocol_version() >= 4)
+    }
+
     /// Opens a socket in the namespace of the calling thread.
     pub async fn open(group: Arc<Group>, target: usize, reply_budget: ReplyBudget) -> io::Result<Self> {
         let sockets = SocketSet::new(AsyncSocket::new(open_socket(&group)?)?);

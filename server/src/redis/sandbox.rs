@@ -17,7 +17,7 @@ use super::outcome::{Refusal, Shape};
 use super::wire::Reply;
 use crate::store::databases::{database_of, prefixed_key};
 use crate::store::scripting::cursor_of;
-use crate::store::{Command, DATABASES, Expiry, KvStore, Outcome, Pair, SetOptions};
+use crate::store::{Command, DATABASES, Expiry, KeyChange, KvStore, Outcome, Pair, SetOptions};
 
 /// The memory limit of a sandbox, including its writes.
 const BYTES_MAX: u64 = 64 << 20;
@@ -166,6 +166,18 @@ impl Sandbox {
                 let reply = self.apply(Command::SetWith { key, value, options }, Shape::Ok, name)?;
                 return Ok(if matches!(reply, Reply::Error(_)) { reply } else { old });
             }
+            Command::GetAnd { key, then } => {
+                let old = self.apply(Command::Get { key }, shape, name)?;
+                let shape = if then == KeyChange::Delete { Shape::Flag } else { Shape::Integer };
+                let reply = self.apply(then.of(key), shape, name)?;
+                return Ok(if matches!(reply, Reply::Error(_)) { reply } else { old });
+            }
+            Command::SetRange { key, offset, .. } => {
+                let gap = (offset as usize).saturating_sub(self.get(key).map_or(0, |pair| pair.value.len()));
+                if gap > 0 {
+                    self.apply(Command::Append { key, value: &vec![0; gap] }, shape, name)?;
+                }
+            }
             _ => {}
         }
         let keys = command.keys().unwrap_or_default();
@@ -190,6 +202,7 @@ impl Sandbox {
         let outcome = Outcome::parse(&result)?;
         match (command, outcome) {
             (_, Outcome::Failure(_) | Outcome::Absent) => {}
+            (Command::Rename { key, to, .. }, _) if key == to => {}
             (
                 Command::Expire { .. } | Command::Persist { .. } | Command::DelMany { .. },
                 Outcome::Integer(0),
@@ -214,10 +227,6 @@ impl Sandbox {
             Reply::Error(text) => Err(Refusal::formatted(text)),
             _ => Ok(()),
         }
-    }
-
-    pub(crate) fn remove(&mut self, key: &[u8]) -> Result<(), Refusal> {
-        self.apply(Command::Del { key }, Shape::Flag, "del").map(drop)
     }
 
     /// Returns the random number generator. This requires the round to begin with an op, which provides the seed.
@@ -383,7 +392,7 @@ mod tests {
 
     const LINES: &str = "(get|del|incr|persist|pttl|getdel) [abc]|(set|append|getset|setnx|incrbyfloat) [abc] [57x]|\
         set [abc] 3 (XX|KEEPTTL|PX 50|PXAT 1|NX GET)|pexpire(at)? [abc] (0|1010|5000)|(rename|renamenx|copy|del) [abc] [abc]|\
-        msetnx [abc] 1 [abc] 2|getex [abc] (PERSIST|PX 10)|dbsize|flushdb";
+        setrange [abc] [013] 9|msetnx [abc] 1 [abc] 2|getex [abc] (PERSIST|PX 10)|memory usage [abc]|dbsize|flushdb";
 
     proptest! {
         /// The results must match even if a key expires before the effects are applied.

@@ -16,6 +16,10 @@ pub(super) enum Step {
     IncrBy(u8, i64),
     Append(u8, Vec<u8>),
     Strlen(u8),
+    GetRange(u8, u8, u8),
+    SetRange(u8, u32, Vec<u8>),
+    GetAnd(u8, KeyChange),
+    Rename(u8, u8, bool),
     Expire(u8, i64, bool, Option<ExpiryCondition>),
     Persist(u8),
     Ttl(u8),
@@ -23,6 +27,19 @@ pub(super) enum Step {
 }
 
 pub(super) const KEYS: u8 = 4;
+
+/// Generates the steps of [`step`], and those that cannot be part of a compound command.
+pub(super) fn any_step() -> impl Strategy<Value = Step> {
+    let expire = (-20i64..200, any::<bool>()).prop_map(|(ms, absolute)| KeyChange::Expire { ms, absolute });
+    let change = prop_oneof![Just(KeyChange::Delete), Just(KeyChange::Persist), expire];
+    prop_oneof![
+        10 => step(),
+        1 => (0..KEYS, 0..6u8, 0..6u8).prop_map(|(k, from, to)| Step::GetRange(k, from, to)),
+        2 => (0..KEYS, 0..6u32, "[a1]{0,4}").prop_map(|(k, at, text)| Step::SetRange(k, at, text.into())),
+        1 => (0..KEYS, change).prop_map(|(k, change)| Step::GetAnd(k, change)),
+        1 => (0..KEYS, 0..KEYS, any::<bool>()).prop_map(|(k, to, replaces)| Step::Rename(k, to, replaces)),
+    ]
+}
 
 pub(super) fn step() -> impl Strategy<Value = Step> {
     let key = || 0..KEYS;
@@ -92,6 +109,16 @@ pub(super) fn perform(store: &mut KvStore, step: &Step) -> String {
         Step::IncrBy(k, delta) => show(store, Command::IncrBy { key: bytes(*k), delta: *delta }),
         Step::Append(k, value) => show(store, Command::Append { key: bytes(*k), value }),
         Step::Strlen(k) => show(store, Command::Strlen { key: bytes(*k) }),
+        Step::GetRange(k, from, to) => {
+            show(store, Command::GetRange { key: bytes(*k), from: (*from).into(), to: (*to).into() })
+        }
+        Step::SetRange(k, offset, value) => {
+            show(store, Command::SetRange { key: bytes(*k), offset: *offset, value })
+        }
+        Step::GetAnd(k, then) => show(store, Command::GetAnd { key: bytes(*k), then: *then }),
+        Step::Rename(k, to, replaces) => {
+            show(store, Command::Rename { key: bytes(*k), to: bytes(*to), replaces: *replaces })
+        }
         Step::Expire(k, ms, absolute, condition) => {
             let (key, ms, absolute, condition) = (bytes(*k), *ms, *absolute, *condition);
             show(store, Command::Expire { key, ms, absolute, condition })
@@ -176,6 +203,39 @@ impl Model {
                 number(length as i64)
             }
             Step::Strlen(k) => number(pairs.get(k).map_or(0, |(v, _)| v.len()) as i64),
+            Step::GetRange(k, from, to) => {
+                let (value, _) = pairs.get(k).cloned().unwrap_or_default();
+                format!(
+                    "{:?}",
+                    text(&value.into_iter().take(usize::from(*to) + 1).skip((*from).into()).collect())
+                )
+            }
+            Step::SetRange(k, offset, bytes) => {
+                let ((mut value, at), offset) = (pairs.get(k).cloned().unwrap_or_default(), *offset as usize);
+                if offset > value.len() {
+                    return Failure::OffsetBeyondEnd.to_string();
+                }
+                value.splice(offset..value.len().min(offset + bytes.len()), bytes.clone());
+                let length = value.len();
+                self.put(*k, value, at);
+                number(length as i64)
+            }
+            Step::GetAnd(k, change) => {
+                let reply = self.perform(&Step::Get(*k));
+                self.perform(&match *change {
+                    KeyChange::Delete => Step::Del(vec![*k]),
+                    KeyChange::Persist => Step::Persist(*k),
+                    KeyChange::Expire { ms, absolute } => Step::Expire(*k, ms, absolute, None),
+                });
+                reply
+            }
+            Step::Rename(k, _, _) if !pairs.contains_key(k) => Failure::NoSuchKey.to_string(),
+            Step::Rename(_, to, false) if pairs.contains_key(to) => "absent".into(),
+            Step::Rename(k, to, _) => {
+                let (value, at) = pairs.remove(k).unwrap();
+                self.put(*to, value, at);
+                "done".into()
+            }
             Step::Expire(k, ms, absolute, condition) => {
                 let at = if *absolute { *ms } else { now + ms };
                 let Some((value, old)) = pairs.get(k).cloned() else { return number(0) };
@@ -204,7 +264,7 @@ impl Model {
 
 proptest! {
     #[test]
-    fn agrees_with_a_plain_map(steps in proptest::collection::vec((step(), 0i64..250), 0..80)) {
+    fn agrees_with_a_plain_map(steps in proptest::collection::vec((any_step(), 0i64..250), 0..80)) {
         let (mut store, mut model) = (KvStore::default(), Model::default());
         // A backlog of expired pairs keeps the test's keys from being freed, which exercises lazy expiry.
         for filler in 0..1000u16 {
@@ -219,7 +279,12 @@ proptest! {
             let now = if jump % 10 == 0 { base / 2 } else { base };
             store.advance(now as u64);
             model.advance(now);
+            // A snapshot shares the values, which then must not change in place.
+            let snapshot = (jump % 3 == 0).then(|| (store.clone(), model.pairs.clone()));
             prop_assert_eq!(perform(&mut store, step), model.perform(step), "{:?}", step);
+            if let Some((snapshot, pairs)) = snapshot {
+                prop_assert!(pairs.iter().all(|(key, (value, _))| *snapshot.get(&[*key]).unwrap().value == **value));
+            }
             prop_assert_eq!(store.len(), model.pairs.len());
         }
         // After all expired pairs are freed, the digest depends only on the remaining pairs.
@@ -231,7 +296,7 @@ proptest! {
             fresh.set(&[*key], value, at.map(|at| at as u64));
         }
         prop_assert_eq!(store.content_hash(), fresh.content_hash());
-        prop_assert_eq!(store.pairs(), fresh.pairs());
+        prop_assert_eq!((store.pairs(), store.bytes()), (fresh.pairs(), fresh.bytes()));
         fresh.set(b"one more", b"", None);
         prop_assert_ne!(store.content_hash(), fresh.content_hash());
     }
@@ -282,8 +347,15 @@ proptest! {
             Command::Append { key, value },
             Command::Expire { key, ms: -1, absolute: true, condition: Some(ExpiryCondition::Later) },
             Command::Persist { key },
-Command::Clock,
-Command::Commit { watched: &[7; 16], commands: Strings::new(&[b"\x03\0\0\0\0\0"]) },
+            Command::GetRange { key, from: -1, to: i64::MAX },
+            Command::SetRange { key, offset: u32::MAX, value },
+            Command::GetAnd { key, then: KeyChange::Delete },
+            Command::GetAnd { key, then: KeyChange::Persist },
+            Command::GetAnd { key, then: KeyChange::Expire { ms: -1, absolute: options.return_old } },
+            Command::Rename { key, to: value, replaces: options.return_old },
+            Command::MemoryUsage { key },
+            Command::Clock,
+            Command::Commit { watched: &[7; 16], commands: Strings::new(&[b"\x03\0\0\0\0\0"]) },
             Command::DbSize,
             Command::Many { commands: Strings::new(&[b"\x0e\0\0\0\0\0", b"\x01\0\0\0\0\0"]) },
             Command::Watch { keys: Strings::new(&keys) },
@@ -298,7 +370,7 @@ Command::Commit { watched: &[7; 16], commands: Strings::new(&[b"\x03\0\0\0\0\0"]
 
     #[test]
     fn hostile_bytes_never_panic(
-        operation in 0u8..23, flags in 0u8..32, n in 0u32..6,
+        operation in 0u8..33, flags in 0u8..32, n in 0u32..6,
         tail in proptest::collection::vec(prop_oneof![Just(0), any::<u8>()], 0..40),
     ) {
         let mut bytes = vec![operation, flags];

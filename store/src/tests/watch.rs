@@ -1,7 +1,7 @@
 //! Tests of watches and conditional transactions.
 
 use super::Service;
-use super::model::{KEYS, Model, Step, perform, step};
+use super::model::{KEYS, Model, Step, any_step, perform};
 use super::*;
 use electrode::types::OpNumber;
 use electrode_replica::internal::wire::batch::BatchEntry;
@@ -91,13 +91,20 @@ fn writes_key(step: &Step, key: u8) -> bool {
         Step::Set(k, ..)
         | Step::IncrBy(k, _)
         | Step::Append(k, _)
+        | Step::SetRange(k, ..)
+        | Step::GetAnd(k, _)
         | Step::Expire(k, ..)
         | Step::Persist(k) => *k == key,
         Step::Del(keys) => keys.contains(&key),
         Step::MSet(pairs) => pairs.iter().any(|(k, _)| *k == key),
-        Step::Get(_) | Step::Exists(_) | Step::MGet(_) | Step::Strlen(_) | Step::Ttl(_) | Step::DbSize => {
-            false
-        }
+        Step::Rename(from, to, _) => *from == key || *to == key,
+        Step::Get(_)
+        | Step::GetRange(..)
+        | Step::Exists(_)
+        | Step::MGet(_)
+        | Step::Strlen(_)
+        | Step::Ttl(_)
+        | Step::DbSize => false,
     }
 }
 
@@ -105,8 +112,8 @@ proptest! {
     /// Every visible change is reported, and writes to other keys are not.
     #[test]
     fn watch_detects_visible_changes(
-        before in proptest::collection::vec(step(), 0..20),
-        after in proptest::collection::vec((step(), 0i64..30), 0..20),
+        before in proptest::collection::vec(any_step(), 0..20),
+        after in proptest::collection::vec((any_step(), 0i64..30), 0..20),
     ) {
         let (mut store, mut model, mut now) = (KvStore::default(), Model::default(), 1);
         store.advance(1);

@@ -14,11 +14,10 @@ use super::upload::Upload;
 use super::{Group, MIN_MTU_PAYLOAD_BYTES, RequestError};
 use crate::client::packets::Packets;
 use crate::wire::cancellation::Cancellation;
-use crate::wire::message::{ClientRequest, Fragment, Packet, WINDOW_FRAGMENTS, fragment_bytes_max};
+use crate::wire::message::{
+    ClientRequest, Fragment, LOCAL_PACKET_BYTES_MAX, Packet, WINDOW_FRAGMENTS, fragment_bytes_max,
+};
 
-/// The longest command or fragment in one packet to the member in this process. A command that fits is
-/// neither fragmented nor reassembled, which saves two copies. The packet's length must fit in 16 bits.
-const LOCAL_PACKET_BYTES_MAX: usize = 60 * 1024;
 const LOCAL_RETAINED_BYTES: usize = 512 << 10;
 /// The number of requests that use the minimum MTU after a suspected path MTU black hole.
 pub(super) const MIN_MTU_REQUESTS: u32 = 1000;

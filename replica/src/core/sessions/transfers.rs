@@ -9,7 +9,9 @@ use crate::core::context::Context;
 use crate::core::large::{
     Added, Allowance, RESULT_BYTES_MAX, ReassemblyBuffers, Results, Resume, Validator, Waiter,
 };
-use crate::wire::message::{FRAGMENT_HEADER_BYTES, Fragment, FragmentAck, READ, Sack, window, window_end};
+use crate::wire::message::{
+    FRAGMENT_HEADER_BYTES, Fragment, FragmentAck, LOCAL_PACKET_BYTES_MAX, READ, Sack, window, window_end,
+};
 
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
@@ -155,6 +157,8 @@ impl Transfers {
             match self.results.allowance(ctx.now, caller.id(), block, &mut self.validator) {
                 Allowance::Nothing => return true,
                 Allowance::Fragment(bytes) => (1, payload_bytes.min(FRAGMENT_HEADER_BYTES + bytes)),
+                // Port 0 stands for a client in this process.
+                Allowance::Window if address.port() == 0 => (fragments, LOCAL_PACKET_BYTES_MAX),
                 Allowance::Window => (fragments, payload_bytes),
             };
         let mut end = 0;

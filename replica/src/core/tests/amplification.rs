@@ -86,7 +86,14 @@ fn validation_holds_for_one_address_and_expires() {
     assert_eq!(validation_rounds(&mut replica, 59_000 * MS, 7), Some(0));
     assert_eq!(validation_rounds(&mut replica, 59_000 * MS, 8), Some(4));
     assert_eq!(validation_rounds(&mut replica, 61_000 * MS, 7), Some(4));
-    assert_eq!(validation_rounds(&mut replica, 61_000 * MS, 0), Some(0), "a client in this process");
+}
+
+#[test]
+fn client_in_this_process_needs_no_validation_and_gets_large_fragments() {
+    let mut replica = leader_with_large_value();
+    read(&mut replica, 0, 0);
+    let response = pull(&mut replica, 0, 0);
+    assert!(response.datagrams == 1 && response.end > LENGTH, "{response:?}");
 }
 
 #[test]

@@ -10,6 +10,9 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 /// Fragments in the initial window of a transfer, and in the response to a [`FragmentAck`].
 pub const WINDOW_FRAGMENTS: usize = 16;
+/// The longest command or fragment in one packet between a member and a client in its process. A command that fits is
+/// neither fragmented nor reassembled, which saves two copies. The packet's length must fit in 16 bits.
+pub(crate) const LOCAL_PACKET_BYTES_MAX: usize = 60 * 1024;
 /// The header length of a [`Fragment`].
 pub const FRAGMENT_HEADER_BYTES: usize = size_of::<FragmentHeader>();
 const _: () = assert!(FRAGMENT_HEADER_BYTES == 32 && size_of::<AckHeader>() == 24);

@@ -156,13 +156,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 .await?;
                 optimistic::execute_one(&self.scheduler, &mut self.pipeline, step).await
             }
-            (Handler::Composed(_) | Handler::Store(_), None) => {
-                optimistic::execute_one(
-                    &self.scheduler,
-                    &mut self.pipeline,
-                    Step::request(database, entry, args),
-                )
-                .await
+            (Handler::Composed(_) | Handler::Direct(_) | Handler::Store(_), None) => {
+                if let Some(reply) = self.direct.execute(&mut self.pipeline, database, entry, args).await? {
+                    return Ok(reply);
+                }
+                let step = Step::request(database, entry, args);
+                let reply = optimistic::execute_one(&self.scheduler, &mut self.pipeline, step).await;
+                reply.inspect(|reply| self.direct.on_reply(reply))
             }
         }
     }
