@@ -164,7 +164,7 @@ pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
             "a member is down or runs a release with only one database. Nothing was written: start or upgrade that member and retry",
         ));
     }
-    let mut writer = Writer { client, keys, written: 0, in_flight: VecDeque::new() };
+    let mut writer = Writer { sequence: client.writer(), keys, written: 0, in_flight: VecDeque::new() };
     let mut progress = Progress::new("restore", Unit::Bytes);
     let sizes = store
         .iter()
@@ -245,7 +245,8 @@ fn count_keys(client: &RawClient) -> Result<i64, RestoreError> {
 }
 
 struct Writer {
-    client: RawClient,
+    /// Unlike `RawClient::write`, it sends a request before anybody waits for the response.
+    sequence: electrode_replica::Writer<Vec<u8>, Vec<u8>>,
     keys: usize,
     written: usize,
     in_flight: VecDeque<PendingWrite>,
@@ -266,7 +267,13 @@ impl Writer {
         if self.in_flight.len() == IN_FLIGHT_MAX {
             self.await_response()?;
         }
-        self.in_flight.push_back((batch.len(), self.client.write(command)));
+        let Self { written, keys, .. } = *self;
+        let call = self.sequence.send(command).wait().map_err(|source| RestoreError::Write {
+            written,
+            keys,
+            source,
+        })?;
+        self.in_flight.push_back((batch.len(), call));
         Ok(())
     }
 
