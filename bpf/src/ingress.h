@@ -29,24 +29,6 @@ static __always_inline __u64 elec_sender_word(struct elec_control *c, struct ele
 	return *(volatile __u64 *)&c->incarnation[elec_clamp(0, h->sender, ELEC_MEMBERS_MAX - 1)];
 }
 
-/*
- * Handles an application message or a quorum-read response. With keys, one from a member is authenticated here if
- * it fits the scratch buffer. User space validates every passed packet again.
- */
-static __always_inline int elec_handle_message(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c)
-{
-	struct elec_hdr *h = &f->l4.hdr;
-	int verdict;
-
-	if (!elec_params.authenticated || h->sender >= elec_params.members ||
-	    h->payload_bytes > elec_payload_max())
-		return elec_read_cache(ctx, xdp, f, c);
-	if (h->sender == elec_params.self)
-		return ELEC_DROP_SOURCE;
-	verdict = elec_admit_tag(ctx, xdp, f);
-	return verdict >= 0 ? verdict : ELEC_PASS_MESSAGE;
-}
-
 static __always_inline int elec_handle(void *ctx, bool xdp, struct elec_frame *f)
 {
 	struct elec_hdr *h = &f->l4.hdr;
@@ -61,8 +43,8 @@ static __always_inline int elec_handle(void *ctx, bool xdp, struct elec_frame *f
 	if (!c || !elec_is_for_host(ctx, xdp, f->l3.eth.h_dest, c))
 		return ELEC_PASS_HARDWARE_ADDRESS;
 	if (h->kind == ELEC_KIND_MESSAGE || h->kind == ELEC_KIND_TAIL)
-		return elec_handle_message(ctx, xdp, f, c);
-	if (vote ? !elec_params.offload_quorum : !elec_params.offload_fast_ack)
+		return elec_read_cache(ctx, xdp, f, c);
+	if (vote ? !elec_params.offload_quorum : !elec_params.offload_fast_ack && !(is_ask_tail && elec_params.offload_quorum))
 		return ELEC_PASS_OFFLOAD_OFF;
 	if (!cfg)
 		return ELEC_PASS_FROZEN;
@@ -70,6 +52,9 @@ static __always_inline int elec_handle(void *ctx, bool xdp, struct elec_frame *f
 	/* F0: first load the gate, the word that enables this program. The config changes only while it is frozen. */
 	gate = elec_load(&c->gate);
 	if (elec_state_of(gate) != (vote ? ELEC_STATE_LEAD : ELEC_STATE_FOLLOW))
+		return ELEC_PASS_FROZEN;
+	/* E4: only user space can authenticate this payload. It freezes the log to append it. */
+	if (elec_params.authenticated && h->leader_epoch & ELEC_EPOCH_HEADER_TAG)
 		return ELEC_PASS_FROZEN;
 	if (elec_params.lease_required && elec_now(c) > c->lease_ns)
 		return ELEC_PASS_LEASE;
@@ -102,6 +87,9 @@ static __always_inline int elec_handle(void *ctx, bool xdp, struct elec_frame *f
 
 	if (vote)
 		return elec_vote(f, c, gate);
+	/* L16: without a log, the gate's tail is stale. The leader needs no tail, but another follower does. */
+	if (!elec_params.offload_fast_ack && from != cfg->leader)
+		return ELEC_PASS_OFFLOAD_OFF;
 	if (is_ask_tail)
 		return elec_reply_tail(ctx, xdp, f, c, gate);
 	elec_record_leader(c, gate, h);

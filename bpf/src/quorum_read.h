@@ -2,6 +2,7 @@
 /*
  * Follower: confirms the view and reports the log's tail, for a read (L9, L16). The caller has checked the view and source.
  * `gate` is the shared {state, epoch, log tail} word as loaded before those checks (F0), in state Follow.
+ * Without a kernel log, its tail is the one at which the gate opened, and the caller admits only the leader.
  */
 #ifndef ELEC_QUORUM_READ_H
 #define ELEC_QUORUM_READ_H

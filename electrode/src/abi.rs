@@ -58,6 +58,8 @@ pub(crate) const EPOCH_ENCRYPTED: u16 = 0x8000;
 /// The bit of `leader_epoch` by which a Prepare or AskTail asks for a reply from the socket (F13). Older releases only
 /// echo it, whereas they would reject a flag.
 pub(crate) const EPOCH_SOCKET_REPLY: u16 = 0x4000;
+/// The bit of `leader_epoch` by which `auth_tag` leaves an encrypted payload to the cipher's own tag (E4).
+pub(crate) const EPOCH_HEADER_TAG: u16 = 0x2000;
 /// The maximum number of Prepares in one GSO batch.
 pub const GSO_SEGMENTS_MAX: usize = 16;
 

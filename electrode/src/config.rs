@@ -124,9 +124,11 @@ pub enum TcMechanism {
 pub struct Offloads {
     /// The leader sends once, and TC egress makes a copy for each peer (paper section 4.1).
     pub broadcast: bool,
-    /// A follower's kernel logs and acknowledges (paper section 4.2).
+    /// A follower's kernel logs and acknowledges (paper section 4.2). If you always use [`Acks::ByCaller`], turn it off: the
+    /// kernel can then only log, which costs more than it saves.
     pub fast_ack: bool,
-    /// The leader's kernel counts acknowledgements (paper section 4.3).
+    /// The leader's kernel counts acknowledgements (paper section 4.3). A follower's kernel confirms the leader's view for
+    /// [its reads](crate::Endpoint::request_tails), as it also does with `fast_ack`.
     pub quorum: bool,
 }
 

@@ -178,6 +178,11 @@ impl Header {
         self.leader_epoch.get() & abi::EPOCH_SOCKET_REPLY != 0
     }
 
+    /// Returns whether the tag covers only the header and the cipher's envelope (E4).
+    pub(crate) fn has_header_tag(&self) -> bool {
+        self.leader_epoch.get() & abi::EPOCH_HEADER_TAG != 0
+    }
+
     /// Returns the slot of the tag's key, 0 or 1.
     pub fn key_slot(&self) -> usize {
         usize::from(self.flags & abi::FLAG_KEY_1 != 0)

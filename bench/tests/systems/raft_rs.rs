@@ -120,7 +120,7 @@ fn stays_linearizable(backend: BackendChoice, durability: Durability) {
     });
     let logged_by_kernel =
         all.iter().filter_map(|status| status.node.endpoint.get("logged_by_kernel")).sum::<u64>();
-    assert_eq!(logged_by_kernel > 0, backend == BackendChoice::Ebpf);
+    assert_eq!(logged_by_kernel > 0, backend == BackendChoice::Ebpf && durability == Durability::Process);
 }
 
 #[test]

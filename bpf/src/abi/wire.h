@@ -26,6 +26,8 @@
 #define ELEC_EPOCH_ENCRYPTED 0x8000
 /* The bit of `leader_epoch` by which a Prepare or AskTail asks for a reply from the socket (F13). A reply echoes it. */
 #define ELEC_EPOCH_SOCKET_REPLY 0x4000
+/* The bit of `leader_epoch` by which `auth_tag` leaves an encrypted payload to the cipher's own tag (E4). */
+#define ELEC_EPOCH_HEADER_TAG 0x2000
 
 enum elec_kind {
 	/* leader -> followers: ops first..=last with their payload (VR section 4.1) */

@@ -90,7 +90,7 @@ impl Cipher {
     /// If the operating system provides no random bytes.
     pub fn encrypt_message(&mut self, header: &mut Header, payload: &mut [u8]) {
         header.set_key_slot(self.slot);
-        header.leader_epoch = EPOCH_ENCRYPTED.into();
+        header.leader_epoch |= EPOCH_ENCRYPTED;
         header.as_mut_bytes()[MESSAGE_ENVELOPE].fill(0);
         let envelope = self.encrypt(&header.as_bytes()[..COVERED_BYTES], payload);
         header.as_mut_bytes()[MESSAGE_ENVELOPE].copy_from_slice(envelope.as_bytes());

@@ -31,6 +31,9 @@
 //! A key made with [`Key::with_encryption`] also encrypts the payloads of Prepares and application messages, in user space. The
 //! kernel programs copy, log and acknowledge the ciphertext. Rotate to such a key to enable encryption in a running group.
 //!
+//! The cipher authenticates a payload several times faster than the tag does. Where no kernel program has to verify it, the tag
+//! therefore covers only the header and the cipher's own tag. Members learn from each other's messages that they may do so.
+//!
 //! - A Prepare grows by [`PREPARE_OVERHEAD_BYTES`]. Leave that much room, or it exceeds the MTU and takes the slow path.
 //! - Messages to and from clients are encrypted only with `client_keys`. Clients use a [`Cipher`].
 //! - The kernel read cache is off while any accepted key encrypts, as it is whenever clients need a key.

@@ -14,6 +14,10 @@ pub(crate) enum PlantedBug {
     ForgetKey,
     /// E3: replies use the member's sending key instead of the key of the client's request.
     ReplyWithOwnKey,
+    /// E4: a datagram with a header tag is accepted although no cipher has checked its payload.
+    HeaderTagSuffices,
+    /// E4: a replayed message of an earlier incarnation enables header tags.
+    ReplayEnablesHeaderTags,
     /// F14: a request from the ring renews its client's admission.
     AdmitFromRing,
 }

@@ -10,7 +10,7 @@ use std::mem::offset_of;
 use siphasher::sip::SipHasher24;
 use zerocopy::{FromBytes, IntoBytes};
 
-use super::{Key, Keys};
+use super::{Key, Keys, PREPARE_OVERHEAD_BYTES};
 use crate::abi::{Header, Kind, Verdict};
 use crate::types::{ReplicaId, ReplicaSet};
 
@@ -40,7 +40,7 @@ impl Keys {
         if header.kind() != Some(Kind::Message) || header.targets.get() != 0 {
             // The tag does not cover a Prepare's padding.
             let bytes = payload.len().min(header.payload_bytes.get().into());
-            self.sends_with().seal(header, &payload[..bytes]);
+            self.sends_with().seal(header, covered(header, &payload[..bytes]));
         }
     }
 
@@ -52,6 +52,16 @@ impl Keys {
     /// Verifies a client's datagram, which has no targets. Call this on the result of [`Keys::for_clients`].
     pub fn admit_client(&self, header: &Header, payload: &[u8]) -> Result<(), Verdict> {
         check(self.in_slot(header.key_slot()), header, payload).map(|_| ())
+    }
+}
+
+/// Returns the part of a member's payload that its tag covers. With a header tag, that is a Prepare's envelope, and the
+/// receiver must decrypt the payload before it acts on the datagram (E4). A Message has its envelope in the header.
+pub(crate) fn covered<'a>(header: &Header, payload: &'a [u8]) -> &'a [u8] {
+    match (header.has_header_tag(), header.kind()) {
+        (true, Some(Kind::Prepare)) => &payload[payload.len().saturating_sub(PREPARE_OVERHEAD_BYTES)..],
+        (true, _) => &[],
+        (false, _) => payload,
     }
 }
 

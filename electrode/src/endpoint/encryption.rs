@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 use zerocopy::FromBytes;
 
 use super::fragments::is_fragment;
-use crate::abi::{Header, Kind, Verdict};
+use super::header_tags::HeaderTags;
+use crate::abi::{EPOCH_HEADER_TAG, Header, Kind, Verdict};
 use crate::auth::cipher::Position;
 #[cfg(test)]
 use crate::auth::planted_bug::PlantedBug;
@@ -40,6 +41,7 @@ pub(super) struct Encryption {
     /// there are two client keys and at least one of them encrypts.
     client_slots: Option<HashMap<SocketAddr, usize>>,
     is_on: bool,
+    pub header_tags: HeaderTags,
     /// Scratch space for one payload.
     pub buffer: Vec<u8>,
 }
@@ -86,14 +88,15 @@ impl Encryption {
     }
 
     /// Encrypts an outgoing datagram if it is a message to members. Fragments carry a datagram that is already encrypted.
-    pub(crate) fn encrypt_queued(&mut self, datagram: &mut [u8]) {
-        if let Some(cipher) = self.for_members()
+    pub(crate) fn encrypt_queued(&mut self, datagram: &mut [u8], logs_in_kernel: bool) {
+        if let Some(cipher) = &mut self.members.by_slot[self.members.sending]
             && let Ok((header, payload)) = Header::mut_from_prefix(datagram)
             && header.kind() == Some(Kind::Message)
             && header.targets.get() != 0
             && !header.leader_epoch().marks_encrypted()
             && !is_fragment(header)
         {
+            self.header_tags.mark_message(header, logs_in_kernel);
             cipher.encrypt_message(header, payload);
         }
     }
@@ -114,8 +117,12 @@ impl Encryption {
         out: &'a mut Vec<u8>,
     ) -> Result<&'a [u8], Verdict> {
         let ciphers = if client.is_some() { &self.clients } else { &self.members };
+        // E4: a header tag has not authenticated the payload.
+        let unencrypted = Some(payload).filter(|_| !header.has_header_tag());
+        #[cfg(test)]
+        let unencrypted = if PlantedBug::HeaderTagSuffices.is_active() { Some(payload) } else { unencrypted };
         let plaintext = match (&ciphers.by_slot[header.key_slot()], header.kind()) {
-            (None, _) => Some(payload),
+            (None, _) => unencrypted,
             (Some(cipher), Some(Kind::Message)) if client.is_some() || !is_fragment(header) => {
                 payload.clone_into(out);
                 cipher.decrypt_message(header, out).then_some(&out[..])
@@ -124,9 +131,11 @@ impl Encryption {
             (Some(cipher), Some(Kind::Prepare)) => {
                 cipher.decrypt_prepare(Position::of(header), payload, out).then_some(&out[..])
             }
-            (Some(_), _) => Some(payload),
+            (Some(_), _) => unencrypted,
         };
         let plaintext = plaintext.ok_or(Verdict::DropTag)?;
+        // An ack must not echo the bit.
+        header.leader_epoch &= !EPOCH_HEADER_TAG;
         if let Some((slots, client)) = self.client_slots.as_mut().zip(client) {
             if slots.len() == CLIENTS_MAX {
                 slots.clear();
@@ -214,6 +223,21 @@ mod tests {
                             client.decrypt_message(&mut reply, &mut [])
                         })
                     })
+            });
+        }
+    }
+
+    /// A header tag would let anyone replace such a payload.
+    #[test]
+    fn e4_header_tag_needs_a_cipher() {
+        for (id, kind) in [(1, Kind::Prepare), (1, Kind::Message), (2, Kind::Message), (2, Kind::Commit)] {
+            PlantedBug::HeaderTagSuffices.assert_violates(|| {
+                // With key 2, the message is a fragment, which has no envelope.
+                let (last, leader_epoch) = (5.into(), EPOCH_HEADER_TAG.into());
+                let mut header = Header { kind: kind as u8, last, leader_epoch, ..message() };
+                header.set_key_slot(key(id).slot());
+                let mut member = Encryption::new(&config(Keys::new(key(id))));
+                member.decrypt(&mut header, b"forged", None, &mut Vec::new()) == Err(Verdict::DropTag)
             });
         }
     }

@@ -110,6 +110,7 @@ impl Gate<'_> {
         // L14: stop serving cached reads, because another member may become leader after the freeze.
         endpoint.clear_read_cache();
         endpoint.fast_path.freeze()?;
+        endpoint.receiver.release_log();
         endpoint.drain(f)?;
         endpoint.persist(f)?;
         endpoint.save_kernel_progress();
@@ -237,6 +238,7 @@ impl Endpoint {
         if !fresh {
             self.save_kernel_progress();
         }
+        self.receiver.release_log();
         self.gate.epoch = self.next_epoch();
         self.fast_path.open(&Opening {
             state: self.gate.state,
@@ -262,6 +264,7 @@ impl Endpoint {
     /// Freezes without draining, because the caller cannot persist any more entries.
     pub(super) fn force_freeze(&mut self) -> Result<()> {
         self.fast_path.freeze()?;
+        self.receiver.release_log();
         self.gate.state = GateState::Frozen;
         Ok(())
     }

@@ -4,7 +4,7 @@
 //! because the device holds each packet back in case another follows.
 //!
 //! A device merges packets before TC, where the program can send only one reply per packet. Merging would keep a follower
-//! from acknowledging in the kernel, and a leader from serving cached reads. The program counts merged acks (F12).
+//! from logging in the kernel, and a leader from serving cached reads. The program counts merged acks (F12).
 
 use super::Endpoint;
 use crate::abi::Verdict;
@@ -52,7 +52,7 @@ impl Endpoint {
             return;
         }
         if self.gate.state() != GateState::Lead {
-            return self.socket.set_gro(!self.gro.precedes_program);
+            return self.socket.set_gro(!self.gro.precedes_program || !self.logs_in_kernel());
         }
         let messages = self.stats.heard.outside + self.stats.heard.messages;
         if messages < self.gro.messages + WINDOW_MESSAGES {

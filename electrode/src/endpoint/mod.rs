@@ -28,6 +28,7 @@ mod encryption;
 mod fragments;
 mod gate;
 mod gro;
+mod header_tags;
 pub(crate) mod leader;
 #[cfg(all(test, feature = "simulation"))]
 mod random_calls;

@@ -39,8 +39,11 @@ pub(super) struct Receiver {
     is_log_pinned: bool,
     /// The caller has yet to persist some delivered entries.
     must_persist: bool,
-    /// Whether this poll has frozen the kernel log in order to append in user space (U8).
+    /// Whether the kernel log is frozen in order to append in user space (U8).
     owns_log: bool,
+    /// Whether it stays frozen after this poll, because the leader is sending Prepares that the kernel cannot authenticate (E4).
+    /// Reopening it after each would use up the epochs, and their wrap waits for a grace period.
+    keeps_log: bool,
     tails_sent: u64,
 }
 
@@ -55,6 +58,16 @@ impl Receiver {
         self.replay.open(same_view, leader, last_op);
         self.follower.restart(last_op);
         self.commit_reported = OpNumber(0);
+    }
+
+    /// Records that the kernel has its log back, or that the gate is frozen.
+    pub(crate) fn release_log(&mut self) {
+        (self.owns_log, self.keeps_log) = (false, false);
+    }
+
+    /// Returns whether this poll ends by handing the log back to the kernel.
+    fn will_reopen(&self) -> bool {
+        self.owns_log && !self.keeps_log
     }
 
     pub(crate) fn follower(&self) -> &Follower {
@@ -77,7 +90,6 @@ impl Receiver {
 impl Endpoint {
     /// Delivers the kernel log and about `budget` datagrams, and queues their acks.
     pub(super) fn receive(&mut self, budget: usize, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
-        self.receiver.owns_log = false;
         self.drain(f)?;
         let [no_members, no_clients] = std::mem::take(&mut self.empty_queues);
         // A follower that has stalled since its wait must find the heartbeats before it checks its timers.
@@ -95,14 +107,14 @@ impl Endpoint {
             if !no_clients {
                 taken += self.receive_from(Queue::Clients, left.saturating_sub(taken).max(1), f)?;
             }
-            if taken > 0 && self.receiver.owns_log {
+            if taken > 0 && self.receiver.will_reopen() {
                 // U8: more Prepares may have missed the frozen kernel log meanwhile.
                 self.receive_from(Queue::Members, left, f)?;
             }
         }
         self.close_gap(f)?;
         self.persist(f)?;
-        if self.receiver.owns_log {
+        if self.receiver.will_reopen() {
             // U8: hand the log back to the kernel. Prepares that are still in the socket wait for the next poll.
             self.reopen(false)?;
         }
@@ -186,7 +198,7 @@ impl Endpoint {
             let received = self.receive_batch(queue, f)?;
             taken += received.datagrams;
             // U8: while the kernel log is frozen, Prepares arrive on the socket, so read until the socket is empty.
-            if received.datagrams == 0 || !(received.more || self.receiver.owns_log) {
+            if received.datagrams == 0 || !(received.more || self.receiver.will_reopen()) {
                 break;
             }
         }
@@ -280,17 +292,32 @@ impl Endpoint {
             self.stats.count_refused(verdict);
             return Ok(());
         }
-        if !self.encryption.is_on() {
+        if !self.encryption.is_on() && !header.has_header_tag() {
             return self.on_plaintext(header, payload, from, f);
         }
         let client = self.is_from_client(header).then_some(from);
-        let (mut header, mut buffer) = (*header, std::mem::take(&mut self.encryption.buffer));
-        match self.encryption.decrypt(&mut header, payload, client, &mut buffer) {
-            Ok(payload) => self.on_plaintext(&header, payload, from, f)?,
+        let (mut opened, mut buffer) = (*header, std::mem::take(&mut self.encryption.buffer));
+        match self.encryption.decrypt(&mut opened, payload, client, &mut buffer) {
+            Ok(payload) => {
+                self.observe_tag(header, client.is_none());
+                self.on_plaintext(&opened, payload, from, f)?;
+            }
             Err(verdict) => self.stats.count_refused(verdict),
         }
         self.encryption.buffer = buffer;
         Ok(())
+    }
+
+    /// Records what an authentic header says about its sender's tags (E4).
+    fn observe_tag(&mut self, header: &Header, is_from_member: bool) {
+        let Some(sender) = header.sender().filter(|_| is_from_member) else { return };
+        if header.kind() == Some(Kind::Message) {
+            let expected = self.receiver.incarnations[sender.index()];
+            let is_expected = rules::is_expected_incarnation(expected, header.incarnation.get());
+            self.encryption.header_tags.on_message(sender, header, is_expected);
+        } else {
+            self.receiver.keeps_log = header.has_header_tag();
+        }
     }
 
     /// Processes an authenticated and decrypted datagram.
@@ -422,7 +449,8 @@ impl Endpoint {
         if header.sender == self.config.me.0 {
             return Err(Verdict::DropSource);
         }
-        self.config.keys.as_ref().map_or(Ok(()), |keys| keys.admit(self.config.me, header, payload))
+        let covered = auth::tag::covered(header, payload);
+        self.config.keys.as_ref().map_or(Ok(()), |keys| keys.admit(self.config.me, header, covered))
     }
 
     /// Validates a packet's view and sender and the gate's state (F2 to F4, L2). Also records the leader's

@@ -69,6 +69,8 @@ pub(super) struct Sender {
     is_paced: bool,
     /// Whether a Prepare was broadcast after the last Commit.
     has_prepared: bool,
+    /// Whether this flush has a large GSO batch. The Prepares behind it take the same path at the followers.
+    has_large_batch: bool,
 }
 
 impl Sender {
@@ -83,6 +85,7 @@ impl Sender {
             sequence: 0,
             is_paced: false,
             has_prepared: false,
+            has_large_batch: false,
         }
     }
 
@@ -354,7 +357,7 @@ impl Endpoint {
         let header = Header { targets: targets.mask().into(), ..*header };
         let mut datagram = [header.as_bytes(), payload].concat();
         if let Some(keys) = &self.config.keys {
-            self.encryption.encrypt_queued(&mut datagram);
+            self.encryption.encrypt_queued(&mut datagram, self.fast_path.appends());
             keys.seal(&mut datagram);
         }
         let mut offset = 0;

@@ -3,7 +3,7 @@
 //! Step numbers refer to the list in [`super::ingress`]. Each function returns the next step (`Pc`) or a
 //! final verdict. `kernel.plants` holds the planted bugs that a test has enabled.
 
-use super::frame::{self, Datagram};
+use super::frame;
 use super::ingress::{Next, Pc, Run};
 use super::{Kernel, ack};
 use crate::abi::{HEADER_BYTES, Kind, Verdict};
@@ -12,6 +12,13 @@ use crate::rules;
 use crate::types::ReplicaId;
 use crate::wire;
 use crate::words;
+
+impl Kernel {
+    /// L16: without a log, the gate's tail is stale. The leader needs no tail, but another follower does.
+    fn reports_tail_to(&self, member: u8) -> bool {
+        self.params.offload_fast_ack || u32::from(member) == self.config.leader || self.plants.stale_tail
+    }
+}
 
 impl Run {
     /// Checks the framing, header and configuration, and that the offload is enabled (steps 1 to 5). This
@@ -24,32 +31,18 @@ impl Run {
         if words::mac_word(self.frame.first_chunk().copied()) != kernel.control.own_mac {
             return Err(Verdict::PassHardwareAddress);
         }
+        self.datagram = Some(datagram);
         let offloaded = match header.kind() {
-            // `AskTail` is a quorum read's request for this member's last op, and `Tail` is the response.
-            Some(Kind::Prepare | Kind::Commit | Kind::AskTail) => params.offload_fast_ack,
+            Some(Kind::Prepare | Kind::Commit) => params.offload_fast_ack,
             Some(Kind::PrepareOk) => params.offload_quorum,
-            Some(Kind::Message | Kind::Tail) | None => return self.start_message(datagram, kernel),
+            // `AskTail` is a quorum read's request for this member's last op, and `Tail` is the response.
+            Some(Kind::AskTail) => params.offload_fast_ack || params.offload_quorum,
+            Some(Kind::Message | Kind::Tail) | None => return self.start_lookup(kernel),
         };
         if !offloaded {
             return Err(Verdict::PassOffloadOff);
         }
-        self.datagram = Some(datagram);
         Ok(Pc::LoadGate)
-    }
-
-    /// Handles an application message or a Tail (step 4). User space validates every passed packet again,
-    /// including those too long to authenticate here.
-    fn start_message(&mut self, datagram: Datagram, kernel: &Kernel) -> Next {
-        self.datagram = Some(datagram);
-        let (header, payload) = self.packet();
-        let is_member = usize::from(header.sender) < kernel.config.members.len();
-        if !kernel.params.authenticated || !is_member || payload.len() > kernel.params.payload_max() {
-            return self.start_lookup(kernel);
-        }
-        if header.sender == kernel.params.me.0 {
-            return Err(Verdict::DropSource);
-        }
-        Ok(Pc::CheckTag)
     }
 
     /// Verifies the target, key and authentication tag (step 11).
@@ -67,8 +60,9 @@ impl Run {
     /// Dispatches a validated packet by its kind, unless its sender is diverted through the stack (F15).
     pub(super) fn dispatch(&mut self, kernel: &Kernel) -> Next {
         match self.kind() {
-            Kind::Message | Kind::Tail => Err(Verdict::PassMessage),
+            Kind::Message | Kind::Tail => unreachable!("step 4 passes messages on"),
             _ if kernel.is_diverted(self.header().sender) => Err(Verdict::PassOffloadOff),
+            Kind::AskTail if !kernel.reports_tail_to(self.header().sender) => Err(Verdict::PassOffloadOff),
             Kind::AskTail => Ok(Pc::LoadTail),
             Kind::PrepareOk => {
                 rules::admit_leader_epoch(self.gate.epoch, self.header().leader_epoch())?;

@@ -5,10 +5,11 @@
 //! 1. framing: [`frame::parse`](super::frame::parse) (`PassForeign`, `PassFraming`)
 //! 2. header: [`wire::parse`] (`PassMalformed`)
 //! 3. group and configuration hash (`PassConfig`); destination MAC address (`PassHardwareAddress`)
-//! 4. a Message or Tail (quorum read response) goes to user space (`PassMessage`), after step 11 if it is from a member;
+//! 4. a Message or Tail (quorum read response) goes to user space (`PassMessage`), which authenticates it;
 //!    a client's query may hit the read cache instead (`TxAnswer`)
 //! 5. the offload for this kind is enabled (`PassOffloadOff`)
-//! 6. the gate word, which enables the program and is loaded before any other shared state (F0; `PassFrozen`)
+//! 6. the gate word, which enables the program and is loaded before any other shared state (F0); then the tag
+//!    covers the payload (E4; both `PassFrozen`)
 //! 7. gate lease (F2; `PassLease`)
 //! 8. view (F3; `DropViewOld`, `PassViewNew`)
 //! 9. source address and incarnation (F4, L2; `DropSource`, or `DropVoteStranger` for an ack from the wrong incarnation)
@@ -17,7 +18,8 @@
 //! 12. record the leader's heartbeat (U9) and commit number (F10); a Commit ends here (`DropCommit`)
 //!
 //! Steps 1 to 5 and 9 to 11 are in [`super::admission`]. [`super::append`] or [`super::ack`] follows. A
-//! request for the last op (`AskTail`) skips step 12, reloads the gate and gets a reply (L16; `TxTail`).
+//! request for the last op (`AskTail`) skips step 12, reloads the gate and gets a reply (L16; `TxTail`). Without a
+//! kernel log, only the leader's request does (`PassOffloadOff`).
 
 use std::sync::Arc;
 
@@ -165,6 +167,9 @@ impl Run {
             Pc::LoadGate => {
                 self.gate = kernel.gate();
                 rules::admit_gate(self.kind(), self.gate.state)?;
+                if kernel.params.authenticated && self.header().has_header_tag() {
+                    return Err(Verdict::PassFrozen);
+                }
                 Ok(if kernel.params.lease_required { Pc::LoadLease } else { Pc::ReadView })
             }
             Pc::LoadLease => {

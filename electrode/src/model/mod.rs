@@ -78,6 +78,8 @@ pub struct PlantedBugs {
     pub clock_unchecked: bool,
     /// P10, F8: in `disk` mode duplicates above `durable` are acknowledged.
     pub durable_ignored: bool,
+    /// P37, L16: a kernel without a log reports its stale tail to a follower.
+    pub stale_tail: bool,
 }
 
 /// The shared memory of one endpoint. Tests act as user space by changing its fields.

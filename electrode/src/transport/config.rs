@@ -28,6 +28,7 @@ pub enum Durability {
 #[non_exhaustive]
 pub struct Config {
     /// The members, backend and keys. The transport overrides `acks`, `incarnation` and `peer_incarnation`.
+    /// With [`Durability::Synced`], it also turns off the offload `fast_ack`.
     pub endpoint: EndpointConfig,
     /// The transport's data directory. Each member needs its own, and must keep it for as long as it keeps its log.
     pub dir: PathBuf,

@@ -156,6 +156,8 @@ impl Transport {
         let (me, durability, incarnation) = (config.endpoint.me, config.durability, directory.incarnation());
         let acks = if durability == Durability::Synced { Acks::ByCaller } else { Acks::OnReceipt };
         config.endpoint = EndpointConfig { acks, incarnation, peer_incarnation: 0, ..config.endpoint };
+        // A kernel that cannot acknowledge would only add a copy and a wake-up.
+        config.endpoint.offloads.fast_ack &= acks == Acks::OnReceipt;
         let endpoint = open_endpoint(config.endpoint.clone(), directory.pinned_log())?;
         Ok(Self {
             #[cfg(feature = "tokio")]

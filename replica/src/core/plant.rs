@@ -160,6 +160,7 @@ plants! {
     P34, LeaseWithoutOptIn, "L12", "a leader uses a lease although `read_leases` is off";
     P35, OtherApplicationAdmitted, "M18", "unit test only: a member admits a peer that runs another application";
     P36, FetchesLogThatDoesNotFit, "D28", "unit test only: a member fetches the missed log although only a snapshot would fit";
+    P37, KernelWithoutLogReportsTail, "L16", "a kernel without a log responds to a follower's quorum read";
     S8, RecoveryProvesStart, "D6", "scenario only: a replacement's request for recovery ends a new group's wait for its voters";
 }
 
@@ -245,7 +246,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 123);
+        assert_eq!(PlantedBug::ALL.len(), 124);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

@@ -153,6 +153,7 @@ impl Environment for SimEnvironment {
     ) -> electrode::Result<Endpoint> {
         let (mut world, node) = (lock(&self.shared), self.node);
         config.answers = config.answers.min(READ_CACHE_ENTRIES);
+        config.offloads.fast_ack |= world.asks_for_kernel_log(node);
         if !world.profile.has_operator {
             config.payload_bytes_max = Some(PAYLOAD_BYTES[1]);
             config.slot_payload_bytes = Some(world.profile.slot_bytes(node, world.nodes[node].starts));
@@ -259,6 +260,16 @@ impl World {
         self.profile.has_operator || self.seed.is_multiple_of(2)
     }
 
+    /// Returns whether this start of a member has a kernel log even with `disk`, as with `fast_ack = true` or release 0.1.6.
+    fn asks_for_kernel_log(&self, node: usize) -> bool {
+        match self.seed % 3 {
+            _ if self.scenario.is_some() => true,
+            0 => false,
+            1 => true,
+            _ => (node + self.nodes[node].starts as usize).is_multiple_of(2),
+        }
+    }
+
     fn draw_entropy(&mut self, node: usize) -> Entropy {
         let (random, machine) = (self.rng.u64(..), &self.nodes[node]);
         if self.profile.has_operator {
@@ -293,7 +304,8 @@ fn attach_programs(
         world.nodes[node].object = Some(object);
         path
     } else {
-        Box::new(SimKernel { shared: shared.clone(), node, members, stepped: !is_atomic })
+        let has_log = config.offloads.fast_ack;
+        Box::new(SimKernel { shared: shared.clone(), node, members, stepped: !is_atomic, has_log })
     };
     Ok(Box::new(WatchedPath { shared: shared.clone(), node, inner, is_atomic }))
 }

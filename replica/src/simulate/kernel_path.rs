@@ -57,6 +57,7 @@ pub(super) struct SimKernel {
     pub members: Vec<SocketAddr>,
     /// Whether each access is a preemption point. Otherwise calls are atomic.
     pub stepped: bool,
+    pub has_log: bool,
 }
 
 impl SimKernel {
@@ -110,7 +111,7 @@ impl SimKernel {
 
 impl FastPath for SimKernel {
     fn appends(&self) -> bool {
-        true
+        self.has_log
     }
 
     fn freeze(&mut self) -> Result<()> {

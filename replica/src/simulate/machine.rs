@@ -363,13 +363,13 @@ pub(super) fn new_kernel(config: &EndpointConfig, bugs: PlantedBugs) -> Kernel {
     let mut kernel = Kernel::new(Params {
         config_hash: auth::config_hash(config.config_hash, config.keys.is_some()),
         group: config.group,
-        slots: config.log_slots,
+        slots: if config.offloads.fast_ack { config.log_slots } else { 1 },
         slot_payload_bytes: config.slot_payload_bytes.expect("a node sets it") as u32,
         window: config.quorum_window,
         incarnation: config.incarnation,
         own: config.addr(),
         me: config.me,
-        offload_fast_ack: true,
+        offload_fast_ack: config.offloads.fast_ack,
         offload_quorum: true,
         log_only: config.acks == Acks::ByCaller,
         lease_required: false,
@@ -401,6 +401,7 @@ pub(super) fn new_kernel(config: &EndpointConfig, bugs: PlantedBugs) -> Kernel {
         torn_gate: bugs.has(PlantedBug::DuplicateAckSkipsGate),
         clock_unchecked: bugs.has(PlantedBug::ReadCacheIgnoresExpiry),
         durable_ignored: bugs.has(PlantedBug::DuplicateAckedBeforeDurable),
+        stale_tail: bugs.has(PlantedBug::KernelWithoutLogReportsTail),
     };
     kernel
 }

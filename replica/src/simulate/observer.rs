@@ -1,8 +1,8 @@
 //! Passes what a process does to the checker of the invariants. With an operator, it only records that for the operator's checks.
 
-use electrode::Event;
 use electrode::internal::simulation::Clock;
 use electrode::types::{OpNumber, View};
+use electrode::{Event, GateState};
 
 use super::check::{Violation, times};
 use super::machine::Process;
@@ -26,10 +26,11 @@ impl Observer for CheckerObserver {
             return;
         }
         let World { checker, nodes, .. } = &mut *world;
-        let gate = nodes[self.node].kernel.gate().state;
+        let kernel = &nodes[self.node].kernel;
+        let kernel_may_append = kernel.params.offload_fast_ack && kernel.gate().state != GateState::Frozen;
         let checked = match event {
             Event::Logged { first, last, payload, .. } => {
-                checker.on_logged(self.node, *first, *last, payload, gate)
+                checker.on_logged(self.node, *first, *last, payload, kernel_may_append)
             }
             Event::Quorum { last, .. } => checker.on_quorum(self.node, *last),
             _ => Ok(()),

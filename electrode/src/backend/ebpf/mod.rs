@@ -125,7 +125,8 @@ pub(crate) fn params(
         config_hash: config.wire_hash(),
         socket_cookie,
         group: config.group,
-        slots: config.log_slots,
+        // A map cannot be empty.
+        slots: if config.offloads.fast_ack { config.log_slots } else { 1 },
         slot_payload_bytes: config.slot_payload_bytes.unwrap_or(payload_bytes_max) as u32,
         window: config.quorum_window,
         incarnation: config.incarnation,

@@ -91,9 +91,15 @@ impl Endpoint {
         // Only a reply that the program would have sent counts.
         if is_prepare && self.acks_in_kernel() && header.last() == self.last_op() {
             self.monitor.bypass.acks.on_socket_request(header.last.get());
-        } else if !is_prepare && self.logs_in_kernel() && self.gate.state() == GateState::Follow {
+        } else if !is_prepare && self.program_answers(header) && self.gate.state() == GateState::Follow {
             self.monitor.bypass.tails.on_socket_request(header.round_tag.get());
         }
+    }
+
+    /// Returns whether a follower's program responds to this AskTail (L16).
+    fn program_answers(&self, request: &Header) -> bool {
+        let confirms_view = self.choice.hook != "none" && self.config.offloads.quorum;
+        self.logs_in_kernel() || confirms_view && request.sender() == Some(self.gate.leader())
     }
 
     /// Returns whether frames from other VLANs could be accepted as members' frames. This is the case if XDP

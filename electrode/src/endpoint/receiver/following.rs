@@ -67,7 +67,6 @@ impl Endpoint {
     /// As for [`Gate::freeze`](crate::endpoint::Gate::freeze).
     pub fn set_acks(&mut self, acks: Acks, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
         let is_following = self.gate.state() == GateState::Follow;
-        self.receiver.owns_log = false;
         if is_following {
             self.acquire_log(f)?;
             self.persist(f)?;
@@ -107,6 +106,7 @@ impl Endpoint {
         let before = std::mem::replace(expected, incarnation);
         self.fast_path.expect_incarnation(peer, incarnation);
         if before != incarnation {
+            self.encryption.header_tags.on_restart(peer);
             // A new incarnation restarts its sequence numbers.
             let is_leader = peer == self.gate.leader();
             self.receiver.replay.set_incarnation(peer, incarnation, is_leader);

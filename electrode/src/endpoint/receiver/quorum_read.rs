@@ -18,7 +18,8 @@ impl Endpoint {
     /// Starts a quorum read: asks `targets` for their last op, and returns this endpoint's.
     ///
     /// Members whose gate is open in this view respond with an [`Event::Tail`]: followers from the kernel,
-    /// and the leader at its next poll. Requests and responses can be lost.
+    /// and the leader at its next poll. Requests and responses can be lost. Without a kernel log, a follower's process responds to
+    /// other followers. Its kernel responds to the leader, whose own log is the longest, and may report a shorter log than it has.
     ///
     /// The longest log of any responding quorum, counting this member, contains every op committed before
     /// this call. Such a quorum also shows that no later view had started before this call, which lets a leader

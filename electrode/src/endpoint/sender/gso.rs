@@ -10,7 +10,8 @@ use zerocopy::IntoBytes;
 
 use super::{BURST_MAX, Endpoint, Round};
 use crate::abi::{
-    EPOCH_SOCKET_REPLY, FLAG_ACK_LATER, FLAG_PADDED, GSO_SEGMENTS_MAX, HEADER_BYTES, Header, JUMBO_MTU,
+    EPOCH_HEADER_TAG, EPOCH_SOCKET_REPLY, FLAG_ACK_LATER, FLAG_PADDED, GSO_SEGMENTS_MAX, HEADER_BYTES,
+    Header, JUMBO_MTU,
 };
 use crate::config::{Backend, Hook, UdpSend};
 use crate::net::socket::GSO_BYTES_MAX;
@@ -147,7 +148,10 @@ impl Endpoint {
             (segment.header, &batch.payloads[segment.payload.clone()])
         });
         let (count, bytes) = (batch.segments.len(), batch.payloads.len());
-        let is_large = bytes >= LARGE_BATCH_BYTES && self.acks_in_kernel();
+        self.sender.has_large_batch |= bytes >= LARGE_BATCH_BYTES;
+        let is_large = bytes >= LARGE_BATCH_BYTES
+            && self.acks_in_kernel()
+            && !self.uses_header_tag(&batch.segments[0].header, batch.segments[0].round.targets);
         let weight = if is_large { (bytes * BURST_MAX).div_ceil(LARGE_BURST_BYTES) } else { count };
         let per_packet = if batch.max_payload_len() > self.path_payload_bytes() {
             // The path MTU has shrunk since the Prepares were added.
@@ -190,6 +194,12 @@ impl Endpoint {
         }
     }
 
+    /// Returns whether this is an encrypted Prepare that the targets are to authenticate in user space (E4).
+    fn uses_header_tag(&self, header: &Header, targets: ReplicaSet) -> bool {
+        header.leader_epoch().marks_encrypted()
+            && self.encryption.header_tags.suit_prepares(targets, self.sender.has_large_batch)
+    }
+
     /// Stages one datagram, or those of a GSO batch, for these targets, and counts them as sent.
     pub(super) fn stage_packet(
         &mut self,
@@ -202,6 +212,9 @@ impl Endpoint {
             let mut header = Header { targets: targets.mask().into(), ..*header };
             if wants_socket_reply {
                 header.leader_epoch |= EPOCH_SOCKET_REPLY;
+            }
+            if self.uses_header_tag(&header, targets) {
+                header.leader_epoch |= EPOCH_HEADER_TAG;
             }
             let mut padding = &PADDING[..0];
             if nth < datagrams.len() {

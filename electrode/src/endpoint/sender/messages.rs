@@ -158,14 +158,15 @@ impl Endpoint {
     /// not as an error.
     pub fn flush(&mut self) -> Result<()> {
         self.queue_gso_batch();
-        self.sender.burst = None;
+        (self.sender.burst, self.sender.has_large_batch) = (None, false);
         if self.socket.has_queued() {
             self.assign_paced();
             self.share_with_tx_thread();
             if let Some(keys) = &self.config.keys {
                 // Tags are computed only now, because a burst changes the flags of staged packets.
+                let logs_in_kernel = self.fast_path.appends();
                 self.socket.each_staged(|datagram| {
-                    self.encryption.encrypt_queued(datagram);
+                    self.encryption.encrypt_queued(datagram, logs_in_kernel);
                     keys.seal(datagram);
                 });
             }

@@ -116,3 +116,37 @@ fn undecryptable_op_prevents_voting() {
         assert!(matches!(frozen, Err(Error::Undecryptable { op: 1 })), "{frozen:?}");
     }
 }
+
+/// E4: the kernel logs small batches, and leaves large ones to user space, which keeps the log frozen while they last.
+#[test]
+fn large_batches_bypass_the_kernel_log_and_small_ones_return_to_it() {
+    require!(root);
+    const LARGE: [usize; 20] = [1300; 20];
+    let fabric = fabric(3, Family::V4);
+    let mut endpoints = group(&fabric, 3, configure(Backend::Ebpf, 2));
+    endpoints[0].set_gso(true);
+    let logged = |endpoints: &mut [Endpoint], lengths: &[usize]| {
+        let before = endpoints[1].stats().unwrap();
+        commit_in_one_flush(endpoints, lengths);
+        let after = endpoints[1].stats().unwrap();
+        (after.logged_by_kernel - before.logged_by_kernel, after.taken_over - before.taken_over)
+    };
+    assert_eq!(logged(&mut endpoints, &LARGE), (20, 0), "the followers have announced nothing");
+    for follower in 1..3 {
+        endpoints[follower].send_to_member(ReplicaId(0), b"hello").unwrap();
+        endpoints[follower].flush().unwrap();
+        Recorder::default().poll_until(&mut endpoints[0], "the message", |seen| !seen.messages.is_empty());
+    }
+    for _ in 0..2 {
+        assert_eq!(logged(&mut endpoints, &[100, 100]), (2, 0));
+        assert_eq!(logged(&mut endpoints, &LARGE), (0, 1));
+        assert_eq!(logged(&mut endpoints, &LARGE), (0, 0));
+        assert_eq!(logged(&mut endpoints, &[100]), (0, 0), "this one hands the log back");
+    }
+    assert_eq!(logged(&mut endpoints, &LARGE), (0, 1));
+    let last_op = endpoints[1].last_op();
+    assert_eq!(endpoints[1].gate().freeze(&mut |event| panic!("{event:?}")).unwrap(), last_op);
+    endpoints[1].gate().follow(View(0), ReplicaId(0), last_op).unwrap();
+    assert_eq!(logged(&mut endpoints, &[100]), (1, 0), "a new opening gives the kernel its log");
+    assert_eq!(logged(&mut endpoints, &LARGE), (0, 1));
+}

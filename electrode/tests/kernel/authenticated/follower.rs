@@ -34,10 +34,12 @@ fn follower_rejects_forgeries_and_replays() {
         // The attacker forges packets that the leader has not sent yet.
         let next = leader.datagram(&Prepare::op(4));
         let (next_commit, next_message) = (leader.commit_datagram(3, 2), leader.message_datagram(b"vote"));
-        for genuine in [&next, &next_commit, &next_message] {
+        for genuine in [&next, &next_commit] {
             target.assert_rejected(&attacker, 0, &forgeries(genuine), Verdict::DropTag);
             target.assert_rejected(&attacker, 0, &[with_other_slot(genuine)], Verdict::DropKey);
         }
+        target.assert_messages_rejected(&attacker, &forgeries(&next_message), Verdict::DropTag);
+        target.assert_messages_rejected(&attacker, &[with_other_slot(&next_message)], Verdict::DropKey);
         let for_other_member = Prepare { targets: ReplicaSet::EMPTY.with(ReplicaId(2)), ..Prepare::op(4) };
         target.assert_rejected(&attacker, 0, &[leader.datagram(&for_other_member)], Verdict::DropTarget);
         target.assert_mutations_rejected(&attacker, 0, &next);

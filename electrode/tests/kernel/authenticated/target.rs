@@ -153,6 +153,22 @@ impl<'f> Target<'f> {
         });
     }
 
+    /// Asserts that user space rejects these messages of member 0 with `verdict`. The programs only pass messages on.
+    pub fn assert_messages_rejected(
+        &mut self,
+        attacker: &Attacker<'_>,
+        datagrams: &[Vec<u8>],
+        verdict: Verdict,
+    ) {
+        self.assert_no_effect(verdict.name(), |target| {
+            let all = user_space_count(&target.endpoint, verdict) + datagrams.len() as u64;
+            let messages = target.seen.messages.len();
+            attacker.send_as(0, target.host, datagrams);
+            target.poll_until(verdict.name(), |t| user_space_count(&t.endpoint, verdict) == all);
+            assert_eq!(target.seen.messages.len(), messages);
+        });
+    }
+
     /// Asserts that changing any one byte of the datagram gets it rejected.
     pub fn assert_mutations_rejected(&mut self, attacker: &Attacker<'_>, from: usize, genuine: &[u8]) {
         self.assert_no_effect("mutations", |target| {

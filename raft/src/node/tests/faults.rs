@@ -21,7 +21,10 @@ fn entries_pass_a_path_mtu_black_hole() {
         }
         assert!(group.has_warned("path MTU black hole"));
 
-        let logged = |group: &mut Group| group.member(2).node.endpoint().stats().unwrap().logged_by_kernel;
+        let logged = |group: &mut Group| {
+            let stats = group.member(2).node.endpoint().stats().unwrap();
+            if group.acks == Acks::Kernel { stats.logged_by_kernel } else { stats.logged_by_user }
+        };
         let before = logged(&mut group);
         group.member(1).propose(vec![2; 1300]);
         group.converge(1, ALL);

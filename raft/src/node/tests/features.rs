@@ -25,7 +25,8 @@ fn entries_of_any_size_travel_by_broadcast_and_leadership_can_be_transferred() {
             group.member(2).node.endpoint().stats().unwrap(),
         );
         // `carriers` counts the datagrams that the leader handed to the kernel for broadcasting.
-        assert_eq!(leader.carriers > 0 && follower.logged_by_kernel > 0, group.kernel.is_some());
+        assert_eq!(leader.carriers > 0, group.kernel.is_some());
+        assert_eq!(follower.logged_by_kernel > 0, group.kernel.is_some() && group.acks == Acks::Kernel);
 
         for (old, new) in [(1, 3), (3, 1)] {
             group.member(old).propose("in flight");

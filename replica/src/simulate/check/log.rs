@@ -3,7 +3,6 @@
 //! The gate is the shared word through which user space enables (opens) and freezes the kernel programs. Each
 //! opening starts an epoch.
 
-use electrode::GateState;
 use electrode::internal::model::Kernel;
 use electrode::internal::simulation::Opening;
 use electrode::types::{OpNumber, View};
@@ -48,7 +47,7 @@ impl Checker {
         first: OpNumber,
         last: OpNumber,
         payload: &[u8],
-        gate: GateState,
+        kernel_may_append: bool,
     ) -> Checked {
         let hashes = self.record_batch(payload);
         let replica = &mut self.replicas[node];
@@ -61,8 +60,8 @@ impl Checker {
                 replica.log.len()
             );
         }
-        // U8: user space appends only while the gate is frozen.
-        if last > replica.from_kernel && gate != GateState::Frozen {
+        // U8: user space appends only while the gate is frozen, or if the kernel has no log.
+        if last > replica.from_kernel && kernel_may_append {
             fail!("C6", node, "user space appends ops {first}..={last} while the gate is open");
         }
         replica.log.extend(hashes);

@@ -3,7 +3,6 @@
 //! Deliberately planted bugs trigger most checks (`simulate::tests` in `paxos-demo`). These tests cover the
 //! rest, for which an earlier check always catches the bug.
 
-use electrode::GateState;
 use electrode::types::{OpNumber, View};
 
 use super::super::volume::Confirmed;
@@ -41,9 +40,7 @@ fn one_op() -> Checker {
 }
 
 fn append(checker: &mut Checker, node: usize, request: u64) {
-    checker
-        .on_logged(node, OpNumber(1), OpNumber(1), &payload(request), GateState::Frozen)
-        .expect("the next op");
+    checker.on_logged(node, OpNumber(1), OpNumber(1), &payload(request), false).expect("the next op");
 }
 
 #[test]
