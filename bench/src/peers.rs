@@ -26,7 +26,7 @@ use std::path::PathBuf;
 
 use clap::ValueEnum;
 use electrode_replica::Batching;
-use electrode_replica::internal::config::{MTU_DEFAULT, OffloadChoice};
+use electrode_replica::internal::config::MTU_DEFAULT;
 use electrode_server::server::choices::{BackendChoice, HookChoice};
 use paxos_demo::lab::bench::run::RunSpec;
 use paxos_demo::lab::report::{Batch, Latency, Run, Setting, non_default_mtu};
@@ -101,6 +101,7 @@ impl System {
 
     /// Describes one run of a system that speaks Electrode's client protocol.
     pub fn run_spec(self, params: &RunParams, repeat: usize, program: PathBuf) -> RunSpec {
+        let encryption = params.encryption && matches!(self, Self::Ebpf | Self::Udp);
         RunSpec {
             backend: match self {
                 Self::Ebpf | Self::OmnipaxosEbpf | Self::RaftEbpf => BackendChoice::Ebpf,
@@ -115,9 +116,12 @@ impl System {
                 payload_bytes: params.payload_bytes,
                 batch: self.batch(params.batch),
                 mtu: non_default_mtu(params.mtu),
+                authentication: encryption,
+                encryption,
+                no_leases: !params.read_leases,
                 ..Setting::default()
             },
-            offloads: OffloadChoice::ALL,
+            offloads: None,
             hook: HookChoice::Auto,
             seconds: params.seconds,
             repeat,
@@ -143,6 +147,10 @@ pub struct RunParams {
     pub batch: Batch,
     /// The MTU between the members.
     pub mtu: u32,
+    /// Whether Electrode's replica encrypts. The other systems never do.
+    pub encryption: bool,
+    /// Whether Electrode and openraft read under a lease, instead of with ReadIndex.
+    pub read_leases: bool,
 }
 
 impl Default for RunParams {
@@ -155,6 +163,8 @@ impl Default for RunParams {
             seconds: 2.0,
             batch: Batch(Batching::Auto),
             mtu: MTU_DEFAULT,
+            encryption: false,
+            read_leases: false,
         }
     }
 }
@@ -220,14 +230,10 @@ pub struct CheckResult {
 /// Returns the caveats to print with a system's results.
 pub fn note(system: System) -> Option<&'static str> {
     match system {
-        System::Ebpf => Some(
-            "ebpf: the leader serves reads under its lease, and repeated reads from the kernel read cache. With \
-             OmniPaxos and raft-rs, each read waits for a round. `--reads 0` compares only writes.",
-        ),
-        System::Udp => Some("udp: the leader serves reads under its lease."),
+        System::Ebpf | System::Udp => None,
         System::Omnipaxos => Some(
             "omnipaxos: the library with its storage in memory, over the same batched UDP sockets as `udp` (sendmmsg, \
-             recvmmsg, UDP_SEGMENT, UDP_GRO); no recovery, no log on disk.",
+             recvmmsg, UDP_SEGMENT, UDP_GRO); no recovery, no log on disk. Each read waits for a round.",
         ),
         System::OmnipaxosEbpf => Some(
             "omnipaxos-ebpf: the same node with its steady state in the kernel (bench/src/omni/fast.rs).",
@@ -241,7 +247,7 @@ pub fn note(system: System) -> Option<&'static str> {
         ),
         System::RaftUdp | System::RaftTcp => None,
         System::Openraft => Some(
-            "openraft: pipelined replication over TCP, and lease reads. With durability `disk` it syncs its log with \
+            "openraft: pipelined replication over TCP. With durability `disk` it syncs its log with \
              group commit; otherwise the log is in memory. It writes no snapshots to disk and does not deduplicate requests.",
         ),
         System::Etcd => Some(

@@ -84,9 +84,9 @@ kernel_packets() {
     for id in "${ids[@]}"; do probe "$id" /metrics; done | awk -v verdicts="$1" '$1 ~ "verdict=\"(" verdicts ")\"" { sum += $2 } END { print sum + 0 }'
 }
 
-kernel_counters_exceed() { [ "$(kernel_packets clone_sent)" -gt "$1" ] && [ "$(kernel_packets 'tx_ack|drop_logged')" -gt "$2" ]; }
+kernel_counters_exceed() { [ "$(kernel_packets clone_sent)" -gt "$1" ] && [ "$(kernel_packets 'pass_quorum|drop_quorum_quiet')" -gt "$2" ]; }
 
-# step NAME COMMAND...: afterwards, the kernels broadcast and log new writes, and no earlier write is missing.
+# step NAME COMMAND...: afterwards, the kernels broadcast new writes and count their acks, and no earlier write is missing.
 step() {
     local started=$EPOCHREALTIME id
     "${@:2}"
@@ -95,7 +95,7 @@ step() {
         probe "$id" /metrics | grep '^electrode_fast_path 1' >/dev/null || fail "replica $id does not use eBPF"
     done
     await "writes on the fast path" kernel_counters_exceed \
-        $(($(kernel_packets clone_sent) + 200)) $(($(kernel_packets 'tx_ack|drop_logged') + 200))
+        $(($(kernel_packets clone_sent) + 200)) $(($(kernel_packets 'pass_quorum|drop_quorum_quiet') + 200))
     acked >"$work/expected"
     local pause
     pause=$(longest_pause "$started")

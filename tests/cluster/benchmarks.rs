@@ -51,6 +51,21 @@ fn bench_compares_authentication() {
 }
 
 #[test]
+fn bench_encrypts_and_leaves_out_the_kernel_log_with_disk() {
+    require_root!();
+    let backend = if cfg!(feature = "ebpf") { "ebpf" } else { "udp" };
+    let line = "bench --replicas 3 --clients 4 --seconds 0.2 --repeat 1 --durability disk --encryption on --backends";
+    let (report, output) = json_report::<Report>(cli(line).arg(backend));
+    let [run] = &report.runs[..] else { panic!("{report:?}") };
+    assert!(
+        run.requests > 0 && run.errors == 0 && run.setting.encryption && run.setting.no_leases,
+        "{run:?}"
+    );
+    assert_eq!(run.no_kernel_log, cfg!(feature = "ebpf"));
+    assert!(stdout(&output).contains("encrypted"), "{}", stdout(&output));
+}
+
+#[test]
 #[ignore = "release tier"]
 fn bench_compares_durability_and_reports_leader_cpu() {
     require_root!();

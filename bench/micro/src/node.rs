@@ -61,10 +61,13 @@ pub trait Frontend {
     /// Handles a client's datagram. Calls `propose` if it completes a new write.
     fn on_datagram(&mut self, _from: SocketAddr, _payload: &[u8], _propose: impl FnOnce(Write<'_>)) {}
 
-    /// Returns whether a read waits for an entry beyond `last`. If so, the caller must propose an empty entry.
-    fn needs_entry(&self, _last: u64) -> bool {
-        false
+    /// Returns the number of a new query, if reads have arrived since the last one.
+    fn take_read_query(&mut self) -> Option<u64> {
+        None
     }
+
+    /// Serves the reads up to those of this query, once `index` is applied.
+    fn on_read_index(&mut self, _query: u64, _index: u64) {}
 
     /// Queues the replies to status requests.
     fn answer_status_requests(&mut self, _endpoint: &Endpoint) -> Result<()> {

@@ -163,6 +163,10 @@ impl<F: Frontend> Member<F> {
             });
         };
         call!(self.wait_with_clients(timeout, on_client))?;
+        // The reads of one poll share a ReadIndex.
+        if let Some(query) = self.frontend.take_read_query() {
+            call!(self.read_index(query.to_le_bytes().into()));
+        }
         self.submit_proposals();
         let (raft, log) = (self.raft(), &self.raft().raft_log);
         let (first, last, commit) = (log.first_index(), log.last_index(), log.committed);
@@ -181,9 +185,6 @@ impl<F: Frontend> Member<F> {
     }
 
     fn submit_proposals(&mut self) {
-        if self.proposals.is_empty() && self.frontend.needs_entry(self.raft().raft_log.last_index()) {
-            self.propose(Bytes::new());
-        }
         while !self.proposals.is_empty() {
             let mut bytes = MESSAGE_OVERHEAD_BYTES;
             let batch = self.proposals.iter().take_while(|entry| {
@@ -209,6 +210,9 @@ impl<F: Frontend> Member<F> {
             self.frontend.restore(&ready.snapshot().data)?;
         }
         self.apply(ready.take_committed_entries());
+        for read in ready.take_read_states() {
+            self.frontend.on_read_index(u64::from_le_bytes(read.request_ctx[..].try_into()?), read.index);
+        }
         call!(self.mut_store()).persist(&mut ready)?;
         call!(self.send(ready.take_persisted_messages()));
         let mut light = call!(self.advance_append(ready));

@@ -47,7 +47,13 @@ fn compare(args: &Args) -> Result<(), Box<dyn Error>> {
     let (mut rows, mut runs) = (Vec::new(), Vec::new());
     for &clients in &args.clients {
         let (params, mut pairs) = (
-            RunParams { clients: clients.into(), reads: Some(100), seconds: 1.0, ..RunParams::default() },
+            RunParams {
+                clients: clients.into(),
+                reads: Some(100),
+                seconds: 1.0,
+                read_leases: true,
+                ..RunParams::default()
+            },
             Vec::new(),
         );
         for repeat in 0..usize::from(args.repeat) {

@@ -7,6 +7,7 @@ use bench::peers::{self, PeerRun, PeersReport, RunParams, System, ratio, table};
 use bench::versus;
 use clap::Parser;
 use electrode_replica::Durability;
+use electrode_server::server::choices::Switch;
 use electrode_store::VALUE_BYTES_MAX;
 use paxos_demo::lab::bench::disk::RawDisk;
 use paxos_demo::lab::bench::progress::Progress;
@@ -59,6 +60,12 @@ struct Args {
     /// Percentage of requests that are reads [default: one in eight].
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(0..=100))]
     reads: Option<u8>,
+    /// Whether Electrode and openraft read under a lease. Otherwise they use ReadIndex, as raft-rs always does.
+    #[arg(long, value_enum, default_value = "off")]
+    read_leases: Switch,
+    /// Whether Electrode's replica encrypts the traffic of its members and clients. The other systems never do.
+    #[arg(long, value_enum, default_value = "off")]
+    encryption: Switch,
     /// MTU between the members. Above 1500, all systems except etcd and openraft send jumbo frames.
     #[arg(long, value_name = "BYTES", default_value_t = 1500, value_parser = clap::value_parser!(u32).range(1500..=9000))]
     mtu: u32,
@@ -126,6 +133,13 @@ fn compare(args: &Args) -> Result<u8, Error> {
     notes.extend(systems.iter().filter_map(|system| peers::note(*system)).map(str::to_owned));
     notes.extend(non_default_mtu(args.mtu).map(|mtu| format!("The MTU between the members is {mtu}.")));
     notes.extend(args.reads.map(|percent| format!("{percent}% of the requests are reads.")));
+    notes.push(match args.read_leases {
+        Switch::On => "Electrode and openraft read under a lease, and raft-rs with ReadIndex.".to_owned(),
+        Switch::Off => "Electrode, openraft and raft-rs read with ReadIndex.".to_owned(),
+    });
+    if args.encryption == Switch::On {
+        notes.push("Electrode's replica encrypts. The other systems do not.".to_owned());
+    }
     notes.extend(args.links.is_emulated().then(|| args.links.to_string()));
     notes.extend(args.tcp_congestion.iter().map(|name| format!("openraft replicates with {name}.")));
     notes.extend(args.raft_kernel_acks.then(|| "raft-ebpf acknowledges in the kernel.".to_owned()));
@@ -154,6 +168,8 @@ fn compare(args: &Args) -> Result<u8, Error> {
                 seconds: args.seconds,
                 batch: args.batch,
                 mtu: args.mtu,
+                encryption: args.encryption == Switch::On,
+                read_leases: args.read_leases == Switch::On,
             };
             for system in versus::rotated(&systems, repeat) {
                 let title = format!("{}, clients: {clients}", system.as_str());
@@ -261,6 +277,7 @@ fn measure_server(
                 program: program(system)?,
                 on_disk,
                 payload_bytes: params.payload_bytes,
+                read_leases: params.read_leases,
                 tcp_congestion: args.tcp_congestion.clone(),
             };
             Ok(peers::server::measure_on_disks(&server, params, &args.links, args.sync_us, repeat, stop)?)

@@ -22,9 +22,11 @@ use microbench::node::{Frontend, Progress, Result, Write};
 
 use super::transfers::Transfers;
 
-/// A pending read. It is not logged, but waits until the first entry proposed after its arrival has been applied.
+/// A pending read. It is not logged, but waits for the first query that follows its arrival.
 struct Read {
-    index: u64,
+    query: u64,
+    /// The entry to apply first, once the query has a result.
+    index: Option<u64>,
     to: SocketAddr,
     id: (u64, u64),
     command: Bytes,
@@ -52,6 +54,8 @@ pub struct StoreFrontend {
     applied: u64,
     in_flight: InFlight,
     reads: VecDeque<Read>,
+    /// The number of the latest query.
+    query: u64,
     replies: Replies,
     transfers: Transfers,
     /// The address, nonce and length of each status request.
@@ -70,6 +74,7 @@ impl Frontend for StoreFrontend {
             applied,
             in_flight,
             reads,
+            query: 0,
             replies,
             transfers: Transfers::new(me, datagram_bytes_max),
             status_requests,
@@ -103,8 +108,16 @@ impl Frontend for StoreFrontend {
         }
     }
 
-    fn needs_entry(&self, last: u64) -> bool {
-        self.reads.back().is_some_and(|read| read.index > last)
+    fn take_read_query(&mut self) -> Option<u64> {
+        self.query = self.reads.back().map(|read| read.query).filter(|query| *query > self.query)?;
+        Some(self.query)
+    }
+
+    fn on_read_index(&mut self, query: u64, index: u64) {
+        for read in self.reads.iter_mut().take_while(|read| read.query <= query) {
+            read.index.get_or_insert(index);
+        }
+        self.serve_reads();
     }
 
     /// Applies the next entry, and answers the reads that waited for it.
@@ -115,17 +128,7 @@ impl Frontend for StoreFrontend {
         if let Some((result, to)) = result.zip(self.in_flight.complete(client, request)) {
             self.replies.push(to, |out| ok_reply(self.me, (client, request), result).encode(out));
         }
-        let due = self.reads.partition_point(|read| read.index <= self.applied);
-        for read in self.reads.drain(..due) {
-            let mut result = Vec::new();
-            self.service.read(&read.command, &mut result);
-            let mut status = ReplyStatus::Ok;
-            if result.len() > fragment_bytes_max(self.datagram_bytes_max) {
-                (status, result) = (ReplyStatus::Large, self.transfers.keep_result(read.to, read.id, result));
-            }
-            let reply = ClientReply { status, ..ok_reply(self.me, read.id, &result) };
-            self.replies.push(read.to, |out| reply.encode(out));
-        }
+        self.serve_reads();
     }
 
     fn snapshot(&self) -> Bytes {
@@ -161,6 +164,20 @@ impl StoreFrontend {
         self.progress.leader == Some(self.me)
     }
 
+    fn serve_reads(&mut self) {
+        let due = self.reads.partition_point(|read| read.index.is_some_and(|index| index <= self.applied));
+        for read in self.reads.drain(..due) {
+            let mut result = Vec::new();
+            self.service.read(&read.command, &mut result);
+            let mut status = ReplyStatus::Ok;
+            if result.len() > fragment_bytes_max(self.datagram_bytes_max) {
+                (status, result) = (ReplyStatus::Large, self.transfers.keep_result(read.to, read.id, result));
+            }
+            let reply = ClientReply { status, ..ok_reply(self.me, read.id, &result) };
+            self.replies.push(read.to, |out| reply.encode(out));
+        }
+    }
+
     fn on_request(&mut self, from: SocketAddr, request: ClientRequest<'_>, propose: impl FnOnce(Write<'_>)) {
         match self.admit(from, &request) {
             Ok(true) => {
@@ -188,7 +205,8 @@ impl StoreFrontend {
             Ok(parsed) if client != 0 && parsed.is_read() => {
                 let command = Bytes::copy_from_slice(command);
                 self.reads.push_back(Read {
-                    index: self.progress.last + 1,
+                    query: self.query + 1,
+                    index: None,
                     to: from,
                     id: (client, number),
                     command,

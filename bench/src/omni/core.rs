@@ -140,8 +140,12 @@ impl Core {
     /// Appends the pending proposals. Without the fast path, it takes the library's outgoing messages
     /// whenever one more entry would overflow a datagram.
     fn propose(&mut self) {
-        if self.proposals.is_empty() && self.frontend.needs_entry(self.paxos.get_accepted_idx() as u64) {
-            self.proposals.push(Op::no_op());
+        // OmniPaxos has no ReadIndex, so reads wait for the next entry.
+        if let Some(query) = self.frontend.take_read_query() {
+            self.frontend.on_read_index(query, self.paxos.get_accepted_idx() as u64 + 1);
+            if self.proposals.is_empty() {
+                self.proposals.push(Op::no_op());
+            }
         }
         let (capacity, mut bytes) =
             (self.transport.endpoint().payload_bytes_max() - MESSAGE_OVERHEAD_BYTES, 0);

@@ -40,6 +40,8 @@ pub struct Openraft {
     pub on_disk: bool,
     /// The size of the values, which determines the snapshot interval.
     pub payload_bytes: usize,
+    /// Whether the leader reads under a lease, instead of with ReadIndex.
+    pub read_leases: bool,
     /// The TCP congestion control for replication, or `None` for the host's default.
     pub tcp_congestion: Option<String>,
 }
@@ -55,6 +57,7 @@ impl Server for Openraft {
         if self.on_disk {
             command.arg("--wal").arg(data);
         }
+        command.args(self.read_leases.then_some("--read-leases"));
         command.args(self.tcp_congestion.iter().map(|name| format!("--tcp-congestion={name}")));
         command.args(hosts.iter().map(IpAddr::to_string));
         command

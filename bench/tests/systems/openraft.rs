@@ -15,6 +15,7 @@ fn values_are_read_back_and_reach_every_member() {
             program: env!("CARGO_BIN_EXE_openraft_node").into(),
             on_disk,
             payload_bytes,
+            read_leases: !on_disk,
             tcp_congestion: Some("reno".into()),
         };
         let params =

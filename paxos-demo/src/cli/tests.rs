@@ -56,7 +56,7 @@ fn documented_command_lines_parse() {
     assert_eq!(bench.clients, [1, 16]);
     assert_eq!(bench.batch, [Batch(Batching::One), Batch(Batching::Auto)]);
     assert_eq!(bench.backends.len(), 4);
-    assert_eq!(bench.fast_path.offloads, OffloadChoice::ALL);
+    assert_eq!(bench.fast_path.offloads, Some(OffloadChoice::ALL));
 }
 
 #[test]

@@ -87,6 +87,9 @@ pub struct BenchArgs {
     /// Message authentication: off, on or both.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "off")]
     pub authentication: Vec<Switch>,
+    /// Encryption of the members' and the clients' traffic, which includes authentication: off, on or both.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "off")]
+    pub encryption: Vec<Switch>,
     /// Percentages of requests that are reads, each from 0 to 100; the rest are writes [default: one in eight].
     #[arg(long, value_name = "PERCENT", value_delimiter = ',', value_parser = clap::value_parser!(u8).range(0..=100))]
     pub reads: Vec<u8>,

@@ -159,7 +159,7 @@ impl Cluster {
         config.set_durability(spec.durability);
         // No other machine can reach the virtual hosts.
         config.protected = false;
-        config.offloads = spec.offloads;
+        spec.offloads.into_iter().for_each(|offloads| config.set_offloads(offloads));
         config.batching = spec.batching;
         config.read_leases = spec.read_leases;
         config.kernel_reads = spec.kernel_reads;
@@ -184,18 +184,25 @@ impl Cluster {
             Topology::Fabric(fabric) => Some(&**fabric),
             Topology::Loopback { .. } => None,
         };
-        let client_key_file = std::path::absolute(dir.path().join(CLIENT_KEY_FILE)).ok();
-        config.client_key_file = client_key_file.filter(|file| spec.authenticated && file.exists());
+        let (key_file, client_key_file) = (dir.path().join(KEY_FILE), dir.path().join(CLIENT_KEY_FILE));
+        let create_keys = || -> Result<(), ClusterError> {
+            if spec.authenticated && !key_file.exists() {
+                edit::apply(&key_file, edit::Step::New, Some(spec.encrypted))?;
+                if let Some(user) = &spec.user {
+                    privileges::chown_to_user(user, &key_file)?;
+                }
+            }
+            Ok(())
+        };
+        if spec.encrypted {
+            create_keys()?;
+            edit::write_client_keys(&key_file, &client_key_file)?;
+        }
+        config.client_key_file =
+            std::path::absolute(&client_key_file).ok().filter(|file| spec.authenticated && file.exists());
         Group::with_key_of(&config)?;
         let settings = ConfigFiles::write(dir.path(), &config, fabric)?;
-        let key_file = dir.path().join(KEY_FILE);
-        if spec.authenticated && !key_file.exists() {
-            // Encryption would need a client key file.
-            edit::apply(&key_file, edit::Step::New, Some(false))?;
-            if let Some(user) = &spec.user {
-                privileges::chown_to_user(user, &key_file)?;
-            }
-        }
+        create_keys()?;
         let replicas = (0..spec.replicas).map(|_| None).collect();
         let has_started = (0..spec.replicas)
             .map(|id| {
@@ -384,7 +391,7 @@ impl Cluster {
     }
 
     /// Deletes the data directory of a killed replica, which then restarts as a replacement.
-    pub(super) fn wipe(&mut self, id: usize) -> io::Result<()> {
+    pub fn wipe(&mut self, id: usize) -> io::Result<()> {
         let dir = data_dir(self.dir.path(), id);
         if self.spec.durability == Durability::Process {
             self.kernel_logs.remove(&dir);

@@ -11,7 +11,6 @@ use crate::lab::runner::{self, Results};
 use crate::lab::stop::Stop;
 use crate::server::choices::{BackendChoice, HookChoice};
 use electrode_replica::Batching;
-use electrode_replica::internal::config::OffloadChoice;
 
 /// The client count and batching of each section of the result table. The Electrode paper uses one request per Prepare.
 const WORKLOADS: [(usize, Batching); 3] = [(16, Batching::One), (16, Batching::Auto), (1, Batching::One)];
@@ -42,7 +41,7 @@ fn compare(args: &DemoArgs, stop: &Stop) -> Result<u8, BenchError> {
             backends.iter().map(move |&backend| RunSpec {
                 backend,
                 setting,
-                offloads: OffloadChoice::ALL,
+                offloads: None,
                 hook: HookChoice::Auto,
                 seconds: args.seconds,
                 repeat: 0,

@@ -30,6 +30,7 @@ use crate::store::session::{Group, random_id};
 use crate::store::{Command, Strings};
 use electrode_replica::ConfigError;
 use electrode_replica::internal::client::{leader, voters};
+use electrode_replica::internal::config::KeyFile;
 use electrode_replica::internal::config::KeyFileError;
 
 /// The prefix of the generator's keys.
@@ -131,7 +132,7 @@ fn run_all(args: &LoadArgs, start: Option<Instant>, stop: &Stop) -> Result<LoadR
         window.generators.push(generator.clone());
         progress.end(&format!("{} requests/s", format_thousands(outcome.rate())));
         windows.push(window);
-        let mut run = Run { setting, repeat, ..Run::of(&outcome, &node, config.offloads) };
+        let mut run = Run { setting, repeat, ..Run::of(&outcome, &node, &config) };
         // A replica detects a bypassed fast path only under load. A failed query counts as no response, so
         // that the measurements are not lost.
         let after = client.statuses(STATUS_TIMEOUT).unwrap_or_default();
@@ -152,6 +153,8 @@ fn settings(args: &LoadArgs, config: &electrode_replica::Group, replicas: usize)
         batch: Batch(config.batching),
         durability: config.durability,
         authentication: config.key_file.is_some(),
+        encryption: (config.client_key_file.iter().flat_map(|file| KeyFile::load(file)))
+            .any(|file| file.keys().any_encrypts()),
         log_slots: config.log_slots,
         mtu: super::report::non_default_mtu(config.mtu),
         no_leases: !config.read_leases,

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use super::workload::{Load, Outcome};
 use crate::server::choices::BackendChoice;
 use electrode_replica::internal::client::Node;
-use electrode_replica::internal::config::{LOG_SLOTS_DEFAULT, MTU_DEFAULT, OffloadChoice};
-use electrode_replica::{Batching, Durability};
+use electrode_replica::internal::config::{LOG_SLOTS_DEFAULT, MTU_DEFAULT};
+use electrode_replica::{Batching, Durability, Group};
 
 pub use self::pairs::{Pairs, Repeat};
 pub use self::summary::{Series, Summary, name, series, summarise};
@@ -110,6 +110,9 @@ pub struct Setting {
     pub durability: Durability,
     #[serde(default)]
     pub authentication: bool,
+    /// Whether the keys of members and clients also encrypt.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encryption: bool,
     #[serde(default = "log_slots_default")]
     pub log_slots: u32,
     /// The MTU between replicas, or `None` for 1500.
@@ -149,6 +152,7 @@ impl Default for Setting {
             batch: Batch(Batching::One),
             durability: Durability::Memory,
             authentication: false,
+            encryption: false,
             log_slots: LOG_SLOTS_DEFAULT,
             mtu: None,
             reads: None,
@@ -163,6 +167,15 @@ impl Default for Setting {
 }
 
 impl Setting {
+    pub(super) fn without_keys(self) -> Self {
+        Self { authentication: false, encryption: false, ..self }
+    }
+
+    /// Returns what the keys do, if there are any.
+    pub(super) fn protection(&self) -> Option<&'static str> {
+        self.authentication.then_some(if self.encryption { "encrypted" } else { "authenticated" })
+    }
+
     pub(super) fn load(&self) -> Load {
         let Self { clients, payload_bytes, rate_rps, reads, no_gso, keys, .. } = *self;
         Load {
@@ -189,9 +202,9 @@ fn log_slots_default() -> u32 {
 
 impl std::fmt::Display for Setting {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { replicas, clients, batch, payload_bytes, authentication, .. } = self;
+        let Self { replicas, clients, batch, payload_bytes, .. } = self;
         let s = if *clients == 1 { "" } else { "s" };
-        let auth = if *authentication { ", authenticated" } else { "" };
+        let auth = self.protection().map(|protection| format!(", {protection}")).unwrap_or_default();
         let rate = self.rate_rps.map(|rate| format!(" at {rate}/s")).unwrap_or_default();
         write!(
             f,
@@ -233,8 +246,11 @@ impl std::fmt::Display for Setting {
 pub struct Run {
     /// `ebpf`, `udp`, `udp-sendto` or `udp-multicast`. `load` reports `mixed` if the voters differ.
     pub backend: String,
-    /// Offloads that were on; empty on the UDP backends.
+    /// The offloads that were not turned off; empty on the UDP backends.
     pub offloads: Vec<String>,
+    /// Whether `fast_ack` did not run all the same, which is the default with durability `disk`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_kernel_log: bool,
     /// Ingress hook that was used; empty on the UDP backends.
     #[serde(default)]
     pub hook: String,
@@ -273,11 +289,12 @@ pub struct Run {
 
 impl Run {
     /// Builds a run from the load generator's measurements and the backend that `node` reports. The CPU costs are left at zero.
-    pub(super) fn of(outcome: &Outcome, node: &Node, offloads: OffloadChoice) -> Self {
+    pub(super) fn of(outcome: &Outcome, node: &Node, group: &Group) -> Self {
         let ebpf = node.backend == BackendChoice::Ebpf.as_str();
         Self {
             backend: node.backend.clone(),
-            offloads: if ebpf { offloads.names() } else { Vec::new() },
+            offloads: if ebpf { group.offloads.names() } else { Vec::new() },
+            no_kernel_log: ebpf && group.active_offloads() != group.offloads,
             hook: if ebpf { node.hook.clone() } else { String::new() },
             seconds: round(outcome.seconds, 3),
             requests: outcome.requests,

@@ -48,9 +48,26 @@ struct RawConfig {
     auto_recover: Option<Spanned<bool>>,
     auto_bootstrap: Option<bool>,
     #[serde(default)]
-    offloads: OffloadChoice,
+    offloads: RawOffloads,
     timeouts: Option<Spanned<Timeouts>>,
     replicas: Spanned<Vec<RawReplica>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawOffloads {
+    broadcast: Option<bool>,
+    fast_ack: Option<bool>,
+    quorum: Option<bool>,
+}
+
+impl RawOffloads {
+    /// Returns the switches, with `default` for those that the file omits.
+    fn or(&self, default: bool) -> OffloadChoice {
+        let [broadcast, fast_ack, quorum] =
+            [self.broadcast, self.fast_ack, self.quorum].map(|switch| switch.unwrap_or(default));
+        OffloadChoice { broadcast, fast_ack, quorum }
+    }
 }
 
 #[derive(Deserialize)]
@@ -258,7 +275,8 @@ fn validate(text: &str, raw: &RawConfig, resolver: &mut Resolver<'_>) -> Result<
         observers: learners,
         durability: raw.durability.unwrap_or(Durability::Memory),
         is_memory_explicit: raw.durability == Some(Durability::Memory),
-        offloads: raw.offloads,
+        offloads: raw.offloads.or(true),
+        chosen_offloads: raw.offloads.or(false),
         batching: raw.batching.unwrap_or_default(),
         read_leases: raw.read_leases.unwrap_or(false),
         kernel_reads: raw.kernel_reads.unwrap_or(true),
@@ -481,9 +499,22 @@ pub(super) fn safety_settings(group: &Group) -> String {
     )
 }
 
+/// Returns the table of the offloads that the user has turned on or off. A line for any other would fix today's default.
+fn offload_table(group: &Group) -> String {
+    let (allowed, chosen) = (group.offloads, group.chosen_offloads);
+    let switches = [
+        ("broadcast", allowed.broadcast, chosen.broadcast),
+        ("fast_ack", allowed.fast_ack, chosen.fast_ack),
+        ("quorum", allowed.quorum, chosen.quorum),
+    ];
+    let switches = switches.into_iter().filter(|(_, is_on, is_chosen)| !is_on || *is_chosen);
+    let lines: String = switches.map(|(name, is_on, _)| format!("{name} = {is_on}\n")).collect();
+    if lines.is_empty() { lines } else { format!("[offloads]\n{lines}\n") }
+}
+
 pub(super) fn write(config: &Group) -> String {
     use std::fmt::Write as _;
-    let OffloadChoice { broadcast, fast_ack, quorum } = config.offloads;
+    let offloads = offload_table(config);
     let timeouts =
         timeout_fields(&config.timeouts).map(|(name, value)| format!("{name} = {value}\n")).concat();
     let batching = match config.batching {
@@ -530,11 +561,7 @@ pub(super) fn write(config: &Group) -> String {
          quorum_window = {} # power of two\n\
          {mtu}{kernel_reads}{follower_reads}{threads}{key_file}{log_level}{limits}\
          \n\
-         [offloads]\n\
-         broadcast = {broadcast}\n\
-         fast_ack = {fast_ack}\n\
-         quorum = {quorum}\n\
-         \n\
+         {offloads}\
          [timeouts]\n\
          {timeouts}",
         config.group, config.log_slots, config.payload_bytes_max, config.quorum_window,

@@ -45,8 +45,11 @@ pub struct Group {
     /// Whether durability `memory` was chosen. Otherwise that value means that there is no choice yet, and nodes and
     /// clients refuse the group.
     pub(crate) is_memory_explicit: bool,
-    /// The protocol steps that are offloaded to the kernel.
+    /// The protocol steps that may be offloaded to the kernel. With durability `disk`, `fast_ack` costs more than it saves,
+    /// so it runs only if cluster.toml or [`Self::set_offloads`] asks for it.
     pub offloads: OffloadChoice,
+    /// The offloads that the user has asked for, whether or not they pay.
+    pub(crate) chosen_offloads: OffloadChoice,
     /// How the leader fills a Prepare.
     pub batching: Batching,
     /// Whether the leader serves reads locally while it holds a lease. It is off by default, because a leader whose
@@ -122,6 +125,7 @@ impl Group {
             durability: Durability::Memory,
             is_memory_explicit: false,
             offloads: OffloadChoice::default(),
+            chosen_offloads: OffloadChoice::NONE,
             batching: Batching::default(),
             read_leases: false,
             kernel_reads: true,
@@ -188,7 +192,7 @@ impl Group {
         Self::load_with(path.as_ref(), &mut hosts::unspecified)
     }
 
-    /// Returns the text of a `cluster.toml` with every setting. Relative key file paths are relative to the
+    /// Returns the text of a `cluster.toml` with these settings. Relative key file paths are relative to the
     /// directory from which the group was loaded.
     pub fn to_toml(&self) -> String {
         file::write(&self.with_key_paths(|resolved, written| {
@@ -196,7 +200,7 @@ impl Group {
         }))
     }
 
-    /// Writes a `cluster.toml` with every setting. Key file paths are adjusted so that they still refer to the same files.
+    /// Writes a `cluster.toml` with these settings. Key file paths are adjusted so that they still refer to the same files.
     /// If `path` holds a valid cluster.toml, its comments are kept.
     ///
     /// # Errors
@@ -225,6 +229,18 @@ impl Group {
     /// Chooses the durability. Unlike an assignment to the field, this also confirms `memory`, without which nodes and clients refuse it.
     pub fn set_durability(&mut self, durability: Durability) {
         (self.durability, self.is_memory_explicit) = (durability, durability == Durability::Memory);
+    }
+
+    /// Runs exactly these offloads. By default, each runs only where it pays.
+    pub fn set_offloads(&mut self, offloads: OffloadChoice) {
+        (self.offloads, self.chosen_offloads) = (offloads, offloads);
+    }
+
+    /// Returns the offloads that a member runs on the eBPF backend.
+    pub fn active_offloads(&self) -> OffloadChoice {
+        // `process` also waits for syncs at times, but needs the kernel log as soon as it stops doing so.
+        let is_wanted = self.durability != Durability::Disk || self.chosen_offloads.fast_ack;
+        OffloadChoice { fast_ack: self.offloads.fast_ack && is_wanted, ..self.offloads }
     }
 
     /// Sets `client_path`, which is off by default. It lowers the CPU time per request of remote clients, whose packets then

@@ -349,6 +349,34 @@ fn offload_lists() {
     assert_eq!(OffloadChoice::ALL.names(), ["broadcast", "fast_ack", "quorum"]);
 }
 
+#[test]
+fn disk_has_no_kernel_log_unless_it_is_chosen() {
+    for (durability, table, has_log) in [
+        ("disk", "", false),
+        ("disk", "[offloads]\nquorum = false\n", false),
+        ("disk", "[offloads]\nfast_ack = true\n", true),
+        ("process", "", true),
+        ("process", "[offloads]\nfast_ack = false\n", false),
+        ("memory", "", true),
+    ] {
+        let replicas = "[[replicas]]\nindex = 0\naddress = \"127.0.0.1:7000\"\n";
+        let group =
+            Group::parse(&format!("group = 1\ndurability = \"{durability}\"\n{table}{replicas}")).unwrap();
+        assert_eq!(group.active_offloads(), OffloadChoice { fast_ack: has_log, ..group.offloads }, "{table}");
+        // A saved file has the user's lines, and no others.
+        let saved = group.to_toml();
+        assert!(
+            saved.contains(&format!("{table}\n[timeouts]"))
+                && saved.contains("[offloads]") != table.is_empty()
+        );
+        assert_eq!(Group::parse(&saved).unwrap(), group);
+    }
+    let mut group = three_replicas();
+    group.set_durability(Durability::Disk);
+    group.set_offloads(OffloadChoice::ALL);
+    assert_eq!(Group::parse(&group.to_toml()).unwrap().active_offloads(), OffloadChoice::ALL);
+}
+
 proptest! {
     #[test]
     fn to_toml_round_trips(

@@ -251,7 +251,7 @@ fn check(old: &Group, new: &Group, me: ReplicaId) -> Result<(), ReloadError> {
         ("protected", old.protected != new.protected),
         ("mtu", old.mtu != new.mtu),
         ("quorum_window", old.quorum_window != new.quorum_window),
-        ("offloads", old.offloads != new.offloads),
+        ("offloads", old.active_offloads() != new.active_offloads()),
         ("read_leases", old.read_leases != new.read_leases),
         ("kernel_reads", old.kernel_reads != new.kernel_reads),
         ("follower_reads", old.follower_reads != new.follower_reads),

@@ -107,9 +107,9 @@ impl TcChoice {
 /// Fast path options.
 #[derive(Clone, Debug, Args)]
 pub struct FastPathArgs {
-    /// Offloads to enable: broadcast, fast-ack, quorum, all or none.
-    #[arg(long, value_name = "LIST", default_value = "all")]
-    pub offloads: OffloadChoice,
+    /// Offloads to enable: broadcast, fast-ack, quorum, all or none [default: all, but no fast-ack with durability disk].
+    #[arg(long, value_name = "LIST")]
+    pub offloads: Option<OffloadChoice>,
     /// Where the ingress programs are attached.
     #[arg(long, value_enum, default_value_t)]
     pub hook: HookChoice,

@@ -13,16 +13,15 @@ use crate::harness::*;
 
 const REPLACEMENT_LOG_LINE: &str = "the group has run: recovering";
 
-/// Writes until the kernels of these pods have logged some more Prepares.
+/// Writes until the kernels of these pods have broadcast some more Prepares and counted their acks.
 fn assert_fast_path(pods: &[Pod<'_>]) {
     if cfg!(feature = "ebpf") {
-        // `tx_ack` counts Prepares that the kernel logged and acknowledged, and `drop_logged` those that it only logged.
-        let logged =
-            || pods.iter().map(|pod| pod.sum_metrics("drop_logged") + pod.sum_metrics("tx_ack")).sum::<u64>();
-        let (before, mut redis) = (logged(), pods[0].redis());
-        wait_until("the kernel to log writes", || {
+        let sum = |verdict| pods.iter().map(|pod| pod.sum_metrics(verdict)).sum::<u64>();
+        let offloaded = || [sum("clone_sent"), sum("pass_quorum") + sum("drop_quorum_quiet")];
+        let (before, mut redis) = (offloaded(), pods[0].redis());
+        wait_until("the kernel to handle writes", || {
             assert!(redis.call(&["INCR", "count"]).starts_with(':'));
-            logged() > before + 10
+            offloaded().into_iter().zip(before).all(|(now, before)| now > before + 10)
         });
     }
 }

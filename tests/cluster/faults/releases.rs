@@ -43,7 +43,18 @@ fn exercise_clients(testbed: &Testbed, round: usize) {
         assert_eq!(redis.call(&["INCR", &key]), ":42");
         assert_eq!(redis.call(&["MSET", "large", &large, "small", &key]), "+OK");
         assert_eq!(redis.call(&["GET", "large"]), large);
-        assert_eq!(redis.call(&["DEL", &key, "small"]), ":2");
+        // From protocol version 4, these commands have log entries or queries of their own.
+        for (request, reply) in [
+            ("SETRANGE large 1 yz", format!(":{}", large.len())),
+            ("GETRANGE large 0 3", "xyzx".into()),
+            ("RENAME small moved", "+OK".into()),
+            ("MEMORY USAGE small", "(nil)".into()),
+            ("GETEX moved PX 100000", key.clone()),
+            ("GETDEL moved", key.clone()),
+        ] {
+            assert_eq!(redis.call(&request.split(' ').collect::<Vec<_>>()), reply, "{request}");
+        }
+        assert_eq!(redis.call(&["DEL", &key, "moved"]), ":1");
     }
 }
 
@@ -111,7 +122,10 @@ fn assert_few_warnings(testbed: &Testbed) {
 
 fn start_old_release(durability: Durability, backend: BackendChoice) -> Testbed {
     let resp_port = Some(free_ports(3));
-    Testbed::start(Spec { durability, resp_port, program: old_program(), ..virtual_hosts(3, backend) })
+    let mut spec = Spec { durability, resp_port, program: old_program(), ..virtual_hosts(3, backend) };
+    // The releases differ in the tags of encrypted datagrams (E4).
+    (spec.authenticated, spec.encrypted) = [durability != Durability::Memory; 2].into();
+    Testbed::start(spec)
 }
 
 fn upgrade_and_back(durability: Durability, backend: BackendChoice) {

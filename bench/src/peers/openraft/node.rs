@@ -16,6 +16,7 @@ use futures_util::stream;
 use openraft::{Config, Raft, ReadPolicy, SnapshotPolicy};
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::{mpsc, oneshot};
 
 use super::{CLIENT_PORT, ClientError, Request, Response};
 use crate::openraft_adapter::log::Log;
@@ -38,6 +39,9 @@ pub struct Args {
     /// Make each sync take this many microseconds longer.
     #[arg(long, value_name = "US", default_value_t)]
     sync_us: u64,
+    /// Read under a lease, instead of with ReadIndex.
+    #[arg(long)]
+    read_leases: bool,
     /// The TCP congestion control for replication [default: the host's].
     #[arg(long, value_name = "NAME")]
     tcp_congestion: Option<String>,
@@ -47,7 +51,7 @@ pub struct Args {
 
 /// Serves until the process is terminated.
 pub fn run(
-    Args { id, snapshot_entries, wal, sync_us, tcp_congestion, hosts }: Args,
+    Args { id, snapshot_entries, wal, sync_us, read_leases, tcp_congestion, hosts }: Args,
 ) -> Result<Infallible, Box<dyn Error>> {
     let (host, size) =
         (*hosts.get(id).ok_or("--id must be less than the number of hosts")?, hosts.len() as u64);
@@ -68,7 +72,9 @@ pub fn run(
         let state = State::default();
         let member = Raft::new(id as u64, Arc::new(config.validate()?), network, log, state.clone()).await?;
         tokio::spawn(network::serve(TcpListener::bind((host, PORT)).await?, member.clone()));
-        let node = Arc::new(Node { member, state, size });
+        let (reads, waiting) = mpsc::unbounded_channel();
+        tokio::spawn(confirm_reads(member.clone(), waiting));
+        let node = Arc::new(Node { member, state, size, read_leases, reads });
         let clients = TcpListener::bind((host, CLIENT_PORT)).await?;
         loop {
             tokio::spawn(Arc::clone(&node).serve(clients.accept().await?.0));
@@ -93,16 +99,28 @@ fn socket(congestion_control: Option<&str>) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
+/// Runs one ReadIndex at a time, for all the reads that arrived during the previous one. A failure drops their senders.
+async fn confirm_reads(member: Member<Store>, mut waiting: mpsc::UnboundedReceiver<oneshot::Sender<()>>) {
+    let mut reads = Vec::new();
+    while waiting.recv_many(&mut reads, usize::MAX).await > 0 {
+        let is_confirmed = member.ensure_linearizable(ReadPolicy::ReadIndex).await.is_ok();
+        reads.drain(..).filter(|_| is_confirmed).for_each(|read| _ = read.send(()));
+    }
+}
+
 struct Node {
     member: Member<Store>,
     state: State<Store>,
     size: u64,
+    read_leases: bool,
+    /// The queue of [`confirm_reads`].
+    reads: mpsc::UnboundedSender<oneshot::Sender<()>>,
 }
 
 impl Node {
     async fn serve(self: Arc<Self>, stream: TcpStream) -> io::Result<()> {
         let (mut reader, mut writer) = frames::split(stream)?;
-        let (responses, mut queue) = tokio::sync::mpsc::unbounded_channel::<(usize, Response)>();
+        let (responses, mut queue) = mpsc::unbounded_channel::<(usize, Response)>();
         tokio::spawn(
             async move { writer.send_all(stream::poll_fn(|context| queue.poll_recv(context))).await },
         );
@@ -134,8 +152,10 @@ impl Node {
     }
 
     async fn get(&self, key: &[u8]) -> Result<Bytes, ClientError> {
-        if self.member.ensure_linearizable(ReadPolicy::LeaseRead).await.is_err() {
-            self.member.ensure_linearizable(ReadPolicy::ReadIndex).await?;
+        if !self.read_leases || self.member.ensure_linearizable(ReadPolicy::LeaseRead).await.is_err() {
+            let (read, confirmed) = oneshot::channel();
+            self.reads.send(read)?;
+            confirmed.await.map_err(|_| "no quorum has confirmed the leader")?;
         }
         Ok(self
             .state

@@ -64,9 +64,13 @@ pub(crate) fn optional<T: Copy>(values: &[T]) -> Vec<Option<T>> {
 }
 
 /// Returns the variants of one setting that are compared with each other, and must therefore run back to back.
-fn variants(args: &BenchArgs, setting: &Setting) -> Vec<(BackendChoice, OffloadChoice, Setting)> {
+fn variants(args: &BenchArgs, setting: &Setting) -> Vec<(BackendChoice, Option<OffloadChoice>, Setting)> {
     let settings = vary(vec![*setting], &args.durability, |s, durability| s.durability = durability);
     let settings = vary(settings, &args.authentication, |s, auth| s.authentication = auth == Switch::On);
+    let settings = vary(settings, &args.encryption, |s, encryption| {
+        s.encryption = encryption == Switch::On;
+        s.authentication |= s.encryption;
+    });
     let settings = vary(settings, &args.read_leases, |s, leases| s.no_leases = leases == Switch::Off);
     let settings = vary(settings, &args.kernel_reads, |s, kernel| s.no_kernel_reads = kernel == Switch::Off);
     let settings =
@@ -77,7 +81,7 @@ fn variants(args: &BenchArgs, setting: &Setting) -> Vec<(BackendChoice, OffloadC
 }
 
 /// Pairs the backend with each set of offloads to run: the requested set and, with `--each-offload`, every offload on its own.
-fn offloads(args: &BenchArgs, backend: BackendChoice) -> Vec<(BackendChoice, OffloadChoice)> {
+fn offloads(args: &BenchArgs, backend: BackendChoice) -> Vec<(BackendChoice, Option<OffloadChoice>)> {
     let none = OffloadChoice::NONE;
     let single_offloads = [
         OffloadChoice { broadcast: true, ..none },
@@ -85,7 +89,13 @@ fn offloads(args: &BenchArgs, backend: BackendChoice) -> Vec<(BackendChoice, Off
         OffloadChoice { quorum: true, ..none },
     ];
     let extra = if args.each_offload && backend == BackendChoice::Ebpf { &single_offloads[..] } else { &[] };
-    extra.iter().copied().chain([args.fast_path.offloads]).map(|offloads| (backend, offloads)).collect()
+    extra
+        .iter()
+        .copied()
+        .map(Some)
+        .chain([args.fast_path.offloads])
+        .map(|offloads| (backend, offloads))
+        .collect()
 }
 
 #[cfg(test)]
@@ -112,7 +122,9 @@ mod tests {
         let plan = plan(&args("--replicas 3 --clients 64 --rate 1000,2000 --each-offload --repeat 1"));
         let runs: Vec<_> = plan
             .iter()
-            .map(|spec| (spec.setting.rate_rps, spec.backend, spec.offloads.names().len()))
+            .map(|spec| {
+                (spec.setting.rate_rps, spec.backend, spec.offloads.unwrap_or_default().names().len())
+            })
             .collect();
         let (udp, ebpf) = (BackendChoice::Udp, BackendChoice::Ebpf);
         let at = |rate| [(rate, udp, 3), (rate, ebpf, 1), (rate, ebpf, 1), (rate, ebpf, 1), (rate, ebpf, 3)];

@@ -272,7 +272,8 @@ fn describe_setting(setting: &Setting, varied: &str) -> String {
     parts.extend(setting.two_threads.then(|| "two threads".to_owned()));
     if varied != guarantees::VARIED_PARAMETER {
         parts.push(format!("durability {durability}"));
-        parts.extend(authentication.then(|| "keys".to_owned()));
+        parts
+            .extend(authentication.then(|| if setting.encryption { "encrypted" } else { "keys" }.to_owned()));
     }
     parts.join(", ")
 }

@@ -33,7 +33,8 @@ pub struct RunSpec {
     pub backend: BackendChoice,
     /// The parameters that comparable runs share.
     pub setting: Setting,
-    pub offloads: OffloadChoice,
+    /// With `None`, each offload runs where it pays.
+    pub offloads: Option<OffloadChoice>,
     /// Where the ingress programs are attached.
     pub hook: HookChoice,
     /// Duration of the measurement window.
@@ -47,7 +48,7 @@ pub struct RunSpec {
 impl RunSpec {
     /// Returns a short description of the run.
     pub fn title(&self) -> String {
-        let name = report::name(self.backend.as_str(), &self.offloads.names());
+        let name = report::name(self.backend.as_str(), &self.offloads.unwrap_or_default().names());
         format!("{name}: {}", self.setting)
     }
 
@@ -61,6 +62,7 @@ impl RunSpec {
         spec.durability = self.setting.durability;
         spec.batching = self.setting.batch.0;
         spec.authenticated = self.setting.authentication;
+        spec.encrypted = self.setting.encryption;
         spec.log_slots = self.setting.log_slots;
         spec.mtu = self.setting.mtu.unwrap_or(spec.mtu);
         spec.read_leases = !self.setting.no_leases;
@@ -173,7 +175,7 @@ pub(super) fn conclude(
         follower_cpu_us_per_request: round(cost.follower_us, 2),
         leader_syscalls_per_request: round(cost.leader_syscalls, 4),
         follower_syscalls_per_request: round(cost.follower_syscalls, 4),
-        ..Run::of(outcome, &after.statuses[0].node, spec.offloads)
+        ..Run::of(outcome, &after.statuses[0].node, cluster.config())
     };
     // Compute the network overhead (bytes sent / bytes to replicate) over the whole run. Within the
     // measurement window, the writes in flight at its start and end would skew the ratio.

@@ -45,7 +45,7 @@ pub fn comparison(report: &Report) -> Table {
 fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<(&'static str, String)> {
     let setting = series.setting;
     let Setting { replicas, clients, rate_rps, payload_bytes, batch, durability, .. } = setting;
-    let Setting { authentication, log_slots, reads, no_leases, no_kernel_reads, no_gso, .. } = setting;
+    let Setting { log_slots, reads, no_leases, no_kernel_reads, no_gso, .. } = setting;
     // Hide a parameter that has its default value in every row.
     let hide_if_default = |is_default: fn(&Setting) -> bool, text: String| {
         if settings.iter().all(is_default) { String::new() } else { text }
@@ -74,10 +74,7 @@ fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<(&'sta
         ("clients", rate_rps.map_or(clients.to_string(), |rate| format!("{clients} at {rate}/s"))),
         ("batch", batch.to_string()),
         ("bytes", payload_bytes.to_string()),
-        (
-            "keys",
-            hide_if_default(|s| !s.authentication, if authentication { "on" } else { "off" }.to_owned()),
-        ),
+        ("keys", hide_if_default(|s| !s.authentication, setting.protection().unwrap_or("none").to_owned())),
         ("durability", hide_if_default(|s| s.durability == Durability::Memory, durability.to_string())),
         ("log slots", hide_if_default(|s| s.log_slots == LOG_SLOTS_DEFAULT, log_slots.to_string())),
         ("MTU", hide_if_default(|s| s.mtu.is_none(), setting.mtu.unwrap_or(MTU_DEFAULT).to_string())),
@@ -107,7 +104,7 @@ fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<(&'sta
         ("quartiles", ratio.map_or(String::new(), quartiles)),
         ("p50 x", ratio_text(|s| s.p50_ratio)),
         ("CPU ratio", ratio_text(|s| s.cpu_ratio)),
-        ("vs no auth", same_backend_ratio(Setting { authentication: false, ..setting })),
+        ("vs no auth", same_backend_ratio(setting.without_keys())),
         ("vs memory", same_backend_ratio(Setting { durability: Durability::Memory, ..setting })),
         ("vs disk", versus_disk(&report.runs, series).unwrap_or_default()),
         ("vs no leases", same_backend_ratio(Setting { no_leases: true, ..setting })),

@@ -21,7 +21,8 @@ pub struct Spec {
     pub hook: HookChoice,
     /// How programs are attached at TC.
     pub tc: TcChoice,
-    pub offloads: OffloadChoice,
+    /// With `None`, each offload runs where it pays.
+    pub offloads: Option<OffloadChoice>,
     pub durability: Durability,
     /// How the leader batches requests into Prepares.
     pub batching: Batching,
@@ -38,6 +39,8 @@ pub struct Spec {
     pub mtu: u32,
     /// Whether members authenticate messages. A key file is created if none exists.
     pub authenticated: bool,
+    /// Whether that new key also encrypts. The clients then get a key file too.
+    pub encrypted: bool,
     /// Replica i serves Redis clients on this port plus i. `None` disables the Redis front end.
     pub resp_port: Option<u16>,
     /// Where state and logs are kept; a temporary directory if absent.
@@ -63,7 +66,7 @@ impl Spec {
             backend: BackendChoice::default(),
             hook: HookChoice::default(),
             tc: TcChoice::default(),
-            offloads: OffloadChoice::default(),
+            offloads: None,
             durability: Durability::default(),
             batching: Batching::default(),
             read_leases: false,
@@ -74,6 +77,7 @@ impl Spec {
             log_slots: LOG_SLOTS_DEFAULT,
             mtu: MTU_DEFAULT,
             authenticated: false,
+            encrypted: false,
             resp_port: None,
             data_dir: None,
             user: None,

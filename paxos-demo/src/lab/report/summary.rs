@@ -117,7 +117,7 @@ pub fn summarise(runs: &[Run]) -> Vec<Summary> {
         |subject: &Series<'_>| Series { backend: BASELINE, offloads: &[], setting: subject.setting };
     let to_baseline = all.iter().filter(|subject| subject.backend != BASELINE);
     let to_baseline = to_baseline.filter_map(|subject| compare(runs, *subject, baseline(subject)));
-    let without_auth = |subject: &Series<'_>| Setting { authentication: false, ..subject.setting };
+    let without_auth = |subject: &Series<'_>| subject.setting.without_keys();
     let in_memory = |subject: &Series<'_>| Setting { durability: Durability::Memory, ..subject.setting };
     let without_leases = |subject: &Series<'_>| Setting { no_leases: true, ..subject.setting };
     let without_kernel_reads = |subject: &Series<'_>| Setting { no_kernel_reads: true, ..subject.setting };

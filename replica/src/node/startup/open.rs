@@ -479,7 +479,7 @@ fn endpoint_config(group: &Group, id: ReplicaId, bound: SocketAddr, read_cache: 
     // The handshake supplies the peers' incarnations.
     endpoint.peer_incarnation = 0;
     endpoint.may_grow = true;
-    endpoint.offloads = group.offloads;
+    endpoint.offloads = group.active_offloads();
     endpoint.log_slots = group.log_slots;
     // A member must be able to forward any batch in its log, regardless of its own `mtu`.
     endpoint.payload_bytes_max = Some(endpoint.jumbo_room(usize::MAX));

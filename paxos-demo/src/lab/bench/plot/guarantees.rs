@@ -47,7 +47,7 @@ pub(crate) fn draw(runs: &[Run]) -> Option<Plot> {
 }
 
 fn without_guarantees(setting: &Setting) -> Setting {
-    Setting { authentication: false, durability: Durability::Memory, ..*setting }
+    Setting { durability: Durability::Memory, ..setting.without_keys() }
 }
 
 fn has_guarantee(setting: &Setting) -> bool {
@@ -61,7 +61,7 @@ fn name(data: &Series<'_>) -> String {
         name.push_str(&format!("\n+ {}", data.setting.durability));
     }
     if data.setting.authentication {
-        name.push_str("\n+ auth");
+        name.push_str(if data.setting.encryption { "\n+ encryption" } else { "\n+ auth" });
     }
     name
 }
