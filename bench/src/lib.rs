@@ -5,6 +5,7 @@
 //! | `--peers` | [`peers`]: clusters of other systems, including the nodes in [`omni`] and [`raft_rs`] |
 //! | `--visits` | [`visits`]: Electrode and openraft, embedded in one process |
 //! | `--transactions` | [`transactions`]: SmallBank and TATP on a service with versioned reads |
+//! | `--only interfaces` | the program `interfaces`: each feature through each interface, beside a peer |
 //! | `--memcached` | [`memcached`]: a baseline for reads |
 
 #[cfg(feature = "openraft")]

@@ -80,15 +80,10 @@ def log_tail(directory: Path) -> str:
 
 
 @contextmanager
-def cluster(
-    *options: object, program: object = "paxos-demo", parent: str | None = None, prepare: Callable[[Path], None] | None = None
-) -> Iterator[Json]:
-    """Starts a group in a new directory below `parent`, and yields its ready file. `prepare` fills the data directory first."""
+def cluster(*options: object, program: object = "paxos-demo", parent: str | None = None) -> Iterator[Json]:
+    """Starts a group in a new directory below `parent`, and yields its ready file."""
     with tempfile.TemporaryDirectory(dir=parent) as work, open(Path(work, "log"), "w") as log:
         data = Path(work, "group")
-        if prepare:
-            data.mkdir(0o700)
-            prepare(data)
         files = ["--data-dir", data, "--ready-file", Path(work, "ready")]
         with running(program, "cluster", *options, "--resp-port", PORT, *files, stdout=log, stderr=log) as process:
             yield {"config": data / "cluster.toml", **wait_until_ready(process, Path(work))}

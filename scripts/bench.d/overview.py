@@ -3,13 +3,14 @@
 import math
 from collections.abc import Iterator
 
-from reports import THROUGHPUT, Rows, Runs, Series, number
+from reports import THROUGHPUT, Rows, Runs, Series, median, number, ratio
 
-# The rows' systems in the step `sizes`.
-BASELINES = {"udp": "Electrode over batched UDP", "openraft": "openraft 0.10.2"}
-ETCD_STEPS = ["peers-64b-x64", "peers-32k-rtt0"]
-# The README's text names these conditions.
-SMALL_BYTES, CLIENTS = 64, 32
+# The systems that eBPF is compared with in the steps `defaults-*`.
+BASELINES = {"udp": "Electrode over UDP", "raft-tcp": "raft-rs", "openraft": "openraft"}
+READ_STEP = "defaults-reads"
+DEFAULT_STEPS = ["defaults-64b", "defaults-1k", "defaults-8k", READ_STEP]
+# The number of clients in the step `sizes`.
+CLIENTS = 32
 
 PANELS = {"memory": "durability memory", "disk": "durability disk, one shared volume"}
 # Each curve's label, colour and dash pattern. The dashes tell the curves apart without colour.
@@ -31,25 +32,39 @@ def gains(runs: Runs, system: str) -> dict[int, float]:
     }
 
 
-def cells(runs: Runs, system: str) -> list[str]:
-    """The gain with small values, and the lowest gain at any size."""
-    by_size = gains(runs, system)
+def default_loads(series: Series) -> Iterator[tuple[str, Runs]]:
+    """Yields the description and the runs of each load with the default settings."""
+    for step in DEFAULT_STEPS:
+        verb = "read" if step == READ_STEP else "write"
+        for (clients, size), runs in series.runs(step).group_by("clients", "payload_bytes"):
+            subject = f"1 client {verb}s" if clients == 1 else f"{clients} clients {verb}"
+            yield f"{subject} {size:,} bytes", runs
 
-    def cell(size: int, condition: str) -> str:
-        clients = runs.where(payload_bytes=size).runs[0].get("clients", CLIENTS)
-        return f"x{number(by_size[size])}{condition}" + ("" if clients == CLIENTS else f" with {clients} clients")
 
-    worst = min(by_size, key=by_size.__getitem__)
-    return [cell(SMALL_BYTES, ""), cell(worst, f" at {worst:,} bytes")]
+def defaults(series: Series) -> Rows:
+    yield ["load", "eBPF, requests/s", *(f"versus {label}" for label in BASELINES.values())]
+    for load, runs in default_loads(series):
+        ebpf = runs.where(system="ebpf")
+        yield [load, median(ebpf), *(ratio(ebpf, runs.where(system=system)) for system in BASELINES)]
+
+
+def gain(runs: Runs, baseline: Runs) -> str:
+    return f"x{number(runs.ratio_quartiles(baseline, THROUGHPUT)[1])}"
+
+
+def gains_over_baselines(runs: Runs) -> list[str]:
+    return [gain(runs.where(system="ebpf"), runs.where(system=system)) for system in BASELINES]
 
 
 def headline(series: Series) -> Rows:
-    yield ["versus", "durability", f"{SMALL_BYTES}-byte values", "worst size measured"]
-    for system, label in BASELINES.items():
-        for mode in PANELS:
-            yield [label, f"`{mode}`", *cells(series.runs("sizes").where(mode=mode), system)]
-    etcd = Runs("peers", [run for step in ETCD_STEPS for run in series.runs(step).runs])
-    yield ["etcd 3.4.23", "`disk`", *cells(etcd.where(durability="disk"), "etcd")]
+    yield ["setting", "load", *(f"versus {label}" for label in BASELINES.values())]
+    for index, (load, runs) in enumerate(default_loads(series)):
+        yield ["" if index else "**default**: `disk`, encrypted", load, *gains_over_baselines(runs)]
+    in_memory = series.runs("sizes").where(mode="memory", payload_bytes=64)
+    yield ["`memory`, no keys", f"{CLIENTS} clients write 64 bytes", *gains_over_baselines(in_memory)]
+    paper = series.runs("replicas").where(replicas=5)
+    cells = [gain(paper.where(backend="ebpf"), paper.where(backend="udp")), "-", "-"]
+    yield ["the paper's: also five replicas, no batching", "16 clients mostly write 64 bytes", *cells]
 
 
 def text(x: float, y: float, content: str, anchor: str = "start", size: int = 14) -> str:

@@ -12,7 +12,7 @@ from tables import TABLES, render
 
 ROOT = Path(__file__).resolve().parents[2]
 RESULTS = ROOT / "bench/results"
-PAGES = ["docs/performance.md", "bench/RESULTS.md", "README.md"]
+PAGES = ["docs/performance.md", "bench/RESULTS.md", "bench/INTERFACES.md", "README.md"]
 CHARTS = {"bench/results/gains.svg": overview.chart}
 BLOCK = re.compile(r"(<!-- table: (\S+) -->\n).*?(<!-- /table -->)", re.DOTALL)
 

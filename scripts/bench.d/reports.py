@@ -74,8 +74,8 @@ class Runs:
         return statistics.quantiles(ratios, method="inclusive")
 
 
-# The steps whose runs are compared only with each other.
-SELF_CONTAINED = ["sizes", "leaseless", "reads", "encryption-cost"]
+# The steps, by prefix, whose runs are compared only with each other.
+SELF_CONTAINED = ("sizes", "leaseless", "reads", "encryption-cost", "defaults-", "interfaces")
 
 
 class Series:
@@ -94,7 +94,7 @@ class Series:
             step, commit, command = line.split("\t")
             self.commands[step] = command
             self.commits[step] = commit
-        if len({commit for step, commit in self.commits.items() if step not in SELF_CONTAINED}) > 1:
+        if len({commit for step, commit in self.commits.items() if not step.startswith(SELF_CONTAINED)}) > 1:
             raise ReportError(f"all reports must be from one commit, but steps.tsv lists {self.commits}")
 
     def report(self, step: str) -> Json:

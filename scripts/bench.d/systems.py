@@ -74,6 +74,16 @@ def redis(series: Series) -> Rows:
         yield [*setting, median(ours), ratio(ours, runs.where(system="redis"))]
 
 
+def interfaces(series: Series) -> Rows:
+    yield ["interface", "operation", "bytes", "in flight", "per second", "peer", "versus the peer", "at a follower"]
+    for (interface, operation, size, clients, peer), runs in series.runs("interfaces").group_by(
+        "interface", "operation", "payload_bytes", "clients", "peer"
+    ):
+        systems = {system: selected for (system,), selected in runs.group_by("system")}
+        ratios = (ratio(systems[name], systems["peer"]) if name in systems else "-" for name in ("electrode", "follower"))
+        yield [interface, operation, f"{size:,}", clients, median(systems["electrode"]), peer, *ratios]
+
+
 def limiters(series: Series) -> Rows:
     yield ["durability", "script", "Electrode, scripts/s", "Electrode / Redis", "longest wait, ms"]
     for (durability, script), runs in series.runs("scripts-limiters").group_by("durability", "script"):

@@ -18,9 +18,13 @@ SATURATED_BELOW = 0.98
 
 def build(series: Series) -> Rows:
     yield ["steps", "commit", "Linux", "CPUs"]
-    for label, step in [("`leaseless`, `reads`, `encryption-cost`", "reads"), ("`sizes`", "sizes"), ("all others", "replicas")]:
-        host = series.report(step)["host"]
-        yield [label, f"`{host['commit']}`", host["kernel"], host["cpus"]]
+    steps_by_commit: dict[str, list[str]] = {}
+    for step, commit in series.commits.items():
+        steps_by_commit.setdefault(commit, []).append(step)
+    for commit, steps in steps_by_commit.items():
+        host = next(report["host"] for report in map(series.report, steps) if "host" in report)
+        label = "all, except those in further rows" if "replicas" in steps else ", ".join(f"`{step}`" for step in steps)
+        yield [label, f"`{commit}`", host["kernel"], host["cpus"]]
 
 
 def backend_settings(series: Series) -> Iterator[tuple[tuple[object, ...], Runs]]:
@@ -79,10 +83,10 @@ def options(series: Series) -> Rows:
 
 
 def encryption(series: Series) -> Rows:
-    yield ["clients", "value, bytes", "reads, %", "encrypted, requests/s", "encrypted / authenticated"]
-    for setting, runs in series.runs("encryption-cost").group_by("clients", "payload_bytes", "reads"):
-        encrypted = runs.where(encrypted=True)
-        yield [*setting, median(encrypted), ratio(encrypted, runs.where(encrypted=False))]
+    yield ["durability", "value, bytes", "encrypted eBPF, writes/s", "versus eBPF without keys", "versus encrypted UDP"]
+    for (durability, size), runs in series.runs("encryption-cost").group_by("durability", "payload_bytes"):
+        udp, ebpf = udp_and_ebpf(runs.where(encryption=True))
+        yield [f"`{durability}`", f"{size:,}", median(ebpf), ratio(ebpf, runs.where(backend="ebpf", encryption=None)), ratio(ebpf, udp)]
 
 
 def reads(series: Series) -> Rows:
@@ -115,6 +119,7 @@ def failover(series: Series) -> Rows:
 TABLES: dict[str, tuple[Callable[[Series], Rows] | None, list[str]]] = {
     "build": (build, []),
     "headline": (overview.headline, []),
+    "defaults": (overview.defaults, overview.DEFAULT_STEPS),
     "backends": (backends, ["replicas", "auto"]),
     "costs": (costs, []),
     "curves": (None, ["curves"]),
@@ -140,6 +145,7 @@ TABLES: dict[str, tuple[Callable[[Series], Rows] | None, list[str]]] = {
     "synced-peers": (systems.synced_peers, ["synced-peers"]),
     "peers": (systems.peers, list(systems.PEER_METRICS)),
     "redis": (systems.redis, ["redis"]),
+    "interfaces": (systems.interfaces, ["interfaces"]),
     "limiters": (systems.limiters, ["scripts-limiters"]),
     "transactions": (systems.transactions, ["transactions"]),
     "links": (matrix.links, matrix.LINK_STEPS),

@@ -13,27 +13,18 @@ import pages
 from reports import MIN_PAIRS, THROUGHPUT, ReportError, Runs
 
 
-def runs_with_gains(gains: dict[int, float], clients: int = overview.CLIENTS, pairs: int = MIN_PAIRS) -> Runs:
-    runs = [
-        {"system": system, "payload_bytes": size, "clients": clients, "repeat": repeat, THROUGHPUT: rate}
-        for size, gain in gains.items()
-        for repeat in range(pairs)
-        for system, rate in [("ebpf", 1000 * gain), ("other", 1000)]
-    ]
-    return Runs("test", runs)
+def runs_with_rates(rates: dict[str, float], pairs: int = MIN_PAIRS) -> Runs:
+    return Runs("test", [{"system": system, "repeat": repeat, THROUGHPUT: rate} for system, rate in rates.items() for repeat in range(pairs)])
 
 
 class Headline(unittest.TestCase):
-    def test_worst_size_can_lie_between_the_ends(self) -> None:
-        runs = runs_with_gains({64: 3, 1300: 0.5, 32_768: 2})
-        self.assertEqual(overview.cells(runs, "other"), ["x3.00", "x0.50 at 1,300 bytes"])
-
-    def test_unusual_number_of_clients_is_named(self) -> None:
-        self.assertEqual(overview.cells(runs_with_gains({64: 3}, clients=64), "other")[0], "x3.00 with 64 clients")
+    def test_each_column_has_its_own_baseline(self) -> None:
+        runs = runs_with_rates({"openraft": 200, "ebpf": 600, "udp": 1200, "raft-tcp": 300})
+        self.assertEqual(overview.gains_over_baselines(runs), ["x0.50", "x2.00", "x3.00"])
 
     def test_too_few_pairs_give_no_figure(self) -> None:
         with self.assertRaises(ReportError):
-            overview.cells(runs_with_gains({64: 3}, pairs=MIN_PAIRS - 1), "other")
+            overview.gains_over_baselines(runs_with_rates(dict.fromkeys(["ebpf", *overview.BASELINES], 1), pairs=MIN_PAIRS - 1))
 
 
 class Check(unittest.TestCase):
