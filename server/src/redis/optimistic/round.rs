@@ -158,16 +158,9 @@ impl Round<'_> {
     }
 
     async fn execute(&mut self) -> Result<Vec<Verdict>, Refusal> {
-        let begin_result = self.begin().await?;
+        let (worker, begin_result) = self.begin().await?;
         let (start, watch_seq, is_reserved) =
             (Instant::now(), begin_result.watch_seq, self.reservation.is_some());
-        // A worker bounds the memory of copies, and the threads. A round needs neither while it waits for its ops.
-        let workers = if self.attempts[0].has_script { &SCRIPT_WORKERS } else { &COMMAND_WORKERS };
-        let Ok(Ok(worker)) = timeout(WORKER_WAIT, workers.acquire()).await else {
-            return Err(Refusal::Plain(
-                "BUSY all script workers are running slow scripts; nothing was applied",
-            ));
-        };
         let (mut sandbox, is_snapshot) = self.copy(begin_result.copies).await?;
         sandbox.durability = self.pipeline.remote().group().durability();
         if !is_snapshot && !self.needs.requires_op {
@@ -201,22 +194,28 @@ impl Round<'_> {
         Ok(verdicts)
     }
 
-    /// Waits until no earlier round has reserved the keys, and starts watching them.
-    async fn begin(&mut self) -> Result<BeginResult, Refusal> {
-        if !self.needs.requires_op {
-            return Ok(BeginResult::default());
-        }
-        self.has_version_3 = self.scheduler.has_version_3(self.pipeline).await?;
-        let started = Instant::now();
+    /// Waits until a worker is free and no earlier round has reserved the keys, and starts watching the keys.
+    async fn begin(&mut self) -> Result<(Worker, BeginResult), Refusal> {
+        self.has_version_3 = self.needs.requires_op && self.scheduler.has_version_3(self.pipeline).await?;
+        let (workers, started) =
+            (if self.attempts[0].has_script { &SCRIPT_WORKERS } else { &COMMAND_WORKERS }, Instant::now());
         let (mut position, mut last_progress) = (0, started);
         loop {
+            let Ok(Ok(worker)) = timeout(WORKER_WAIT, workers.acquire()).await else {
+                return Err(Refusal::Plain(
+                    "BUSY all script workers are running slow scripts; nothing was applied",
+                ));
+            };
+            if !self.needs.requires_op {
+                return Ok((worker, BeginResult::default()));
+            }
             self.take_waiting();
             let sent = Instant::now();
             let begin_result = self.try_begin(sent - last_progress, position > 0).await?;
             let round_trip = sent.elapsed();
             *lock(&self.scheduler.round_trip) = round_trip.min(SLOW_ROUND_MAX);
             let ahead = match begin_result {
-                Ok(begin_result) => return Ok(begin_result),
+                Ok(begin_result) => return Ok((worker, begin_result)),
                 Err(ahead) => ahead,
             };
             if std::mem::replace(&mut position, ahead) > ahead {
@@ -227,6 +226,7 @@ impl Round<'_> {
             let expected = lock(&self.scheduler.hold_time).mul_f64((f64::from(ahead) - 0.5).max(0.0));
             let pause = expected.max(started.elapsed() / 8).min(POLL_INTERVAL_MAX).saturating_sub(round_trip);
             if pause >= TIMER_MIN {
+                drop(worker);
                 sleep(pause).await;
             } else if !pause.is_zero() {
                 let _ = tokio::task::spawn_blocking(move || std::thread::sleep(pause)).await;
