@@ -26,6 +26,8 @@ const BATCH_BYTES: usize = 32 << 10;
 const KEY_OVERHEAD_BYTES: usize = 32;
 const KEY_SHOWN_BYTES: usize = 100;
 const IN_FLIGHT_MAX: usize = 16;
+/// A request's timeout also runs while it waits behind others, so together they must not need longer than one large value.
+const IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
 /// Delay between the attempts of `write_gated`.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -69,7 +71,7 @@ pub enum RestoreError {
     #[error(transparent)]
     NotAsked(#[from] Reason),
     /// A write failed. Repeating the restore is safe.
-    #[error("{written} of {keys} keys were written before this error: {source}. Retry with --merge")]
+    #[error("at least {written} of {keys} keys were written before this error: {source}. Retry with --merge")]
     Write { written: usize, keys: usize, source: WriteError },
     /// A key does not fit a request of the destination group.
     #[error(
@@ -78,15 +80,19 @@ pub enum RestoreError {
     )]
     TooLong { database: u8, key: String, bytes: usize, bytes_max: usize },
     /// The store refused a key.
-    #[error("{written} of {keys} keys were written, then the store refused one: {outcome}")]
+    #[error("at least {written} of {keys} keys were written, then the store refused one: {outcome}")]
     Refused { written: usize, keys: usize, outcome: String },
     /// A command cannot be encoded, or a response cannot be decoded.
     #[error(transparent)]
     Answer(#[from] CommandError),
 }
 
-/// A request in flight, with the number of keys in it.
-type PendingWrite = (usize, Call<Vec<u8>, WriteError>);
+/// A request in flight.
+struct PendingWrite {
+    keys: usize,
+    bytes: usize,
+    call: Call<Vec<u8>, WriteError>,
+}
 
 fn io_error(what: String) -> impl FnOnce(io::Error) -> RestoreError {
     |source| RestoreError::Io { what, source }
@@ -244,6 +250,12 @@ fn count_keys(client: &RawClient) -> Result<i64, RestoreError> {
     }
 }
 
+/// Returns whether a request of `bytes` may follow those with the sizes `in_flight`.
+fn has_room(in_flight: impl ExactSizeIterator<Item = usize>, bytes: usize) -> bool {
+    in_flight.len() == 0
+        || in_flight.len() < IN_FLIGHT_MAX && in_flight.sum::<usize>() + bytes <= IN_FLIGHT_BYTES_MAX
+}
+
 struct Writer {
     /// Unlike `RawClient::write`, it sends a request before anybody waits for the response.
     sequence: electrode_replica::Writer<Vec<u8>, Vec<u8>>,
@@ -264,7 +276,8 @@ impl Writer {
                 Command::Many { commands: Strings::new(&commands) }.encode(&mut command)?;
             }
         }
-        if self.in_flight.len() == IN_FLIGHT_MAX {
+        let bytes = command.len();
+        while !has_room(self.in_flight.iter().map(|write| write.bytes), bytes) {
             self.await_response()?;
         }
         let Self { written, keys, .. } = *self;
@@ -273,12 +286,12 @@ impl Writer {
             keys,
             source,
         })?;
-        self.in_flight.push_back((batch.len(), call));
+        self.in_flight.push_back(PendingWrite { keys: batch.len(), bytes, call });
         Ok(())
     }
 
     fn await_response(&mut self) -> Result<(), RestoreError> {
-        let Some((count, call)) = self.in_flight.pop_front() else { return Ok(()) };
+        let Some(PendingWrite { keys: count, call, .. }) = self.in_flight.pop_front() else { return Ok(()) };
         let (written, keys) = (self.written, self.keys);
         let response = call.wait().map_err(|source| RestoreError::Write { written, keys, source })?;
         let refused =
@@ -297,5 +310,17 @@ impl Writer {
         }
         self.written += count;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_overlap_and_the_largest_values_travel_alone() {
+        let fits = |count, bytes| has_room(std::iter::repeat_n(bytes, count), bytes);
+        assert!(fits(IN_FLIGHT_MAX - 1, BATCH_BYTES) && !fits(IN_FLIGHT_MAX, 1));
+        assert!(fits(0, IN_FLIGHT_BYTES_MAX + 1) && !fits(1, IN_FLIGHT_BYTES_MAX));
     }
 }
