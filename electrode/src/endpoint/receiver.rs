@@ -311,12 +311,12 @@ impl Endpoint {
     /// Records what an authentic header says about its sender's tags (E4).
     fn observe_tag(&mut self, header: &Header, is_from_member: bool) {
         let Some(sender) = header.sender().filter(|_| is_from_member) else { return };
-        if header.kind() == Some(Kind::Message) {
+        if header.kind() != Some(Kind::Message) {
+            self.receiver.keeps_log = header.has_header_tag();
+        } else if !fragments::is_fragment(header) {
             let expected = self.receiver.incarnations[sender.index()];
             let is_expected = rules::is_expected_incarnation(expected, header.incarnation.get());
             self.encryption.header_tags.on_message(sender, header, is_expected);
-        } else {
-            self.receiver.keeps_log = header.has_header_tag();
         }
     }
 
