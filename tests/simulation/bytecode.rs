@@ -28,8 +28,8 @@ const SEEDS_PER_BUG: u64 = 40;
 
 /// The packet outcomes (verdicts) that the seeds must cover. `Vote` is a counted ack, and `QuorumQuiet` one
 /// that completes a quorum without waking the process. The packet fixture tests cover the verdicts for
-/// concurrent programs and for oversized or overlapping batches.
-const REQUIRED_VERDICTS: [Verdict; 19] = [
+/// concurrent programs, for unknown keys and for oversized or overlapping batches.
+const REQUIRED_VERDICTS: [Verdict; 18] = [
     Verdict::PassMessage,
     Verdict::PassFrozen,
     Verdict::PassViewNew,
@@ -39,7 +39,6 @@ const REQUIRED_VERDICTS: [Verdict; 19] = [
     Verdict::DropViewOld,
     Verdict::DropSource,
     Verdict::DropTag,
-    Verdict::DropKey,
     Verdict::DropNotDurable,
     Verdict::DropLogged,
     Verdict::DropCommit,

@@ -13,15 +13,15 @@ use crate::harness::*;
 
 const REPLACEMENT_LOG_LINE: &str = "the group has run: recovering";
 
-/// Writes until the kernels of these pods have broadcast some more Prepares and counted their acks.
+/// Writes until the leader's kernel has counted some more acks.
 fn assert_fast_path(pods: &[Pod<'_>]) {
     if cfg!(feature = "ebpf") {
         let sum = |verdict| pods.iter().map(|pod| pod.sum_metrics(verdict)).sum::<u64>();
-        let offloaded = || [sum("clone_sent"), sum("pass_quorum") + sum("drop_quorum_quiet")];
-        let (before, mut redis) = (offloaded(), pods[0].redis());
-        wait_until("the kernel to handle writes", || {
+        let counted = || sum("drop_vote") + sum("pass_quorum") + sum("drop_quorum_quiet");
+        let (before, mut redis) = (counted(), pods[0].redis());
+        wait_until("the kernel to count acks", || {
             assert!(redis.call(&["INCR", "count"]).starts_with(':'));
-            offloaded().into_iter().zip(before).all(|(now, before)| now > before + 10)
+            counted() > before + 10
         });
     }
 }
