@@ -4,6 +4,7 @@ mod harness;
 #[path = "../../../tests/cluster/faults/recorder.rs"]
 mod recorder;
 
+mod interfaces;
 mod omnipaxos;
 #[cfg(feature = "openraft")]
 mod openraft;
