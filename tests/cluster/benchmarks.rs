@@ -47,7 +47,7 @@ fn bench_compares_authentication() {
         let summary = report.summary.iter().find(is_self_comparison).expect("compared with itself");
         assert!(summary.setting.authentication && !summary.vs_authentication && summary.pairs == 1);
     }
-    assert!(stdout(&output).contains("vs no auth"), "{}", stdout(&output));
+    assert!(stdout(&output).contains("vs no keys"), "{}", stdout(&output));
 }
 
 #[test]

@@ -84,10 +84,10 @@ pub struct BenchArgs {
     /// Value size in bytes, up to 1 MiB.
     #[arg(long, value_delimiter = ',', default_value = "64")]
     pub payload_bytes: Vec<usize>,
-    /// Message authentication: off, on or both.
+    /// Message authentication: `off`, `on` or `off,on`.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "off")]
     pub authentication: Vec<Switch>,
-    /// Encryption of the members' and the clients' traffic, which includes authentication: off, on or both.
+    /// Encryption of the members' and the clients' traffic, which includes authentication: `off`, `on` or `off,on`.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "off")]
     pub encryption: Vec<Switch>,
     /// Percentages of requests that are reads, each from 0 to 100; the rest are writes [default: one in eight].
@@ -97,16 +97,16 @@ pub struct BenchArgs {
     /// [default: four per client, used in turn].
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=2_000_000))]
     pub keys: Vec<u32>,
-    /// Access distribution over a client's keys: uniform, zipf or both.
+    /// Access distribution over a client's keys: `uniform`, `zipf` or `uniform,zipf`.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "uniform", requires = "keys")]
     pub skew: Vec<Skew>,
-    /// Read leases: on, off or both.
+    /// Read leases: `on`, `off` or `on,off`.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "off")]
     pub read_leases: Vec<Switch>,
-    /// The leader's kernel read cache: on, off or both.
+    /// The leader's kernel read cache: `on`, `off` or `on,off`.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "on")]
     pub kernel_reads: Vec<Switch>,
-    /// Threads that send the leader's Prepares, with every backend: 1, 2 or both.
+    /// Threads that send the leader's Prepares, with every backend: `1`, `2` or `1,2`.
     #[arg(long, value_delimiter = ',', default_value = "1", value_parser = clap::value_parser!(u8).range(1..=2))]
     pub leader_threads: Vec<u8>,
     /// Send each request in its own packet, like clients on separate hosts. By default, simultaneous requests are sent

@@ -104,7 +104,7 @@ fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<(&'sta
         ("quartiles", ratio.map_or(String::new(), quartiles)),
         ("p50 x", ratio_text(|s| s.p50_ratio)),
         ("CPU ratio", ratio_text(|s| s.cpu_ratio)),
-        ("vs no auth", same_backend_ratio(setting.without_keys())),
+        ("vs no keys", same_backend_ratio(setting.without_keys())),
         ("vs memory", same_backend_ratio(Setting { durability: Durability::Memory, ..setting })),
         ("vs disk", versus_disk(&report.runs, series).unwrap_or_default()),
         ("vs no leases", same_backend_ratio(Setting { no_leases: true, ..setting })),
@@ -244,7 +244,7 @@ mod tests {
         };
         let default_columns = head(&report());
         assert!(default_columns.iter().any(|name| name == "in user space"), "{default_columns:?}");
-        for name in ["keys", "durability", "log slots", "vs no auth", "vs memory"] {
+        for name in ["keys", "durability", "log slots", "vs no keys", "vs memory"] {
             assert!(!default_columns.iter().any(|shown| shown == name), "{name}");
         }
         let mut on_disk = run("ebpf", 0, 5_000.0);

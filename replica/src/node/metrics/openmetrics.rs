@@ -103,7 +103,8 @@ impl Sample {
         page.gauge("keys", "Number of keys in the state", replica.keys);
         page.gauge("client_sessions", "Number of sessions in the client table", replica.client_sessions);
         page.gauge("diverged", "1 if this replica's state has diverged", replica.diverged.is_some());
-        let help = "1 if acknowledgements and quorum counting are offloaded to the kernel";
+        let help =
+            "1 if the ingress programs are attached, so that the configured offloads run in the kernel";
         page.gauge("fast_path", help, node.has_programs() && node.bypassed.is_none());
         page.gauge("votes", "1 if this replica is a voter, 0 if it is a learner", !replica.is_learner);
     }
