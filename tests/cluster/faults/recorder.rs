@@ -173,7 +173,7 @@ impl Run {
         loop {
             for index in 0..self.sockets.len() {
                 while let Ok(length) = self.sockets[index].recv(&mut buffer) {
-                    self.on_datagram(&buffer[..length]);
+                    self.on_datagram(self.groups[0].decrypt(&mut buffer[..length]));
                 }
             }
             answered.store(self.history.answered, Ordering::Relaxed);
