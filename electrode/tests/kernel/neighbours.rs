@@ -225,7 +225,7 @@ fn nexthop_object_is_followed() {
     const N: usize = 4;
     let fabric = fabric(N, Family::V4);
     let (peers, peer, netns) = (followers_of(N), fabric.host(1).addr(), fabric.host(0).netns());
-    command(netns, "sysctl -qw net.ipv4.nexthop_compat_mode=0");
+    netns.run(|| std::fs::write("/proc/sys/net/ipv4/nexthop_compat_mode", "0").unwrap()).unwrap();
     command(netns, &format!("ip nexthop add id 1 via {peer} dev eth0"));
     command(netns, &format!("ip route add {peer}/32 nhid 1"));
     let mut leader = leader(&fabric, N);
