@@ -252,7 +252,9 @@ fn pod_reuses_address_of_unresolvable_member() {
     let entry = "[[replicas]]\nindex = 3\naddress = 'electrode-3.electrode:7100'\nvotes = false\n";
     testbed.configure(&(manifest::cluster_toml() + entry));
     testbed.set_dns_records(&[(0, 0), (1, 1), (2, 2), (3, 3)]);
-    let [pod0, _pod1, pod2, pod3] = [0, 1, 2, 3].map(|id| testbed.start(id, id));
+    let pods = [0, 1, 2, 3].map(|id| testbed.start(id, id));
+    pods[..3].iter().for_each(|pod| pod.mark_as_new());
+    let [pod0, _pod1, pod2, pod3] = pods;
     pod3.await_ready();
     // `member forget` needs protocol version 3, which the group may lack if it formed before its learner started.
     pod0.exec("member upgrade");

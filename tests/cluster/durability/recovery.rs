@@ -270,9 +270,12 @@ fn stale_config_bootstraps_no_second_cluster() {
     testbed.start(&[0], &flags);
     testbed.await_log(0, "cluster.toml lists only 1 of the 3 members");
 
-    // While partitioned, the replica bootstraps again. It stops at the first contact with a peer.
+    // While partitioned, the replica bootstraps again only if the operator tells it to. It stops at the first contact with a peer.
     testbed.set_partitions(&[(0, 1), (0, 2)]);
     restart_empty(&mut testbed);
+    testbed.await_log(0, "no member has any state");
+    testbed.kill(&[0]);
+    testbed.start(&[0], &["--bootstrap", "--config", "first.toml"]);
     testbed.await_log(0, "leads view 0");
     testbed.set_partitions(&[]);
     testbed.await_log(0, "conflicting histories");
