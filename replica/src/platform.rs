@@ -68,26 +68,26 @@ mod os {
     use std::fs::File;
     use std::io;
 
-    pub fn allocate(_: &File, _: std::ops::Range<u64>) -> io::Result<()> {
+    pub(crate) fn allocate(_: &File, _: std::ops::Range<u64>) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
     /// Lowers the thread's QoS class, because on macOS a nice value would apply to the whole process.
-    pub fn lower_thread_priority() {
+    pub(crate) fn lower_thread_priority() {
         // SAFETY: the call takes no pointers.
         unsafe { libc::pthread_set_qos_class_self_np(libc::qos_class_t::QOS_CLASS_UTILITY, 0) };
     }
 
-    pub fn volatile_file_system(_: &std::path::Path) -> Option<&'static str> {
+    pub(crate) fn volatile_file_system(_: &std::path::Path) -> Option<&'static str> {
         None
     }
 
-    pub fn set_direct_io(_: &File, _: bool) -> io::Result<()> {
+    pub(crate) fn set_direct_io(_: &File, _: bool) -> io::Result<()> {
         Err(io::ErrorKind::InvalidInput.into())
     }
 
     /// `sync_all` and `sync_data` use `F_FULLFSYNC`, which flushes the journal and the drive's cache.
-    pub fn sync_file_system(file: &File) -> io::Result<()> {
+    pub(crate) fn sync_file_system(file: &File) -> io::Result<()> {
         rustix::fs::sync();
         file.sync_all()
     }

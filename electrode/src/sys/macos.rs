@@ -9,8 +9,8 @@ use super::{Poller, READY_MAX, Ready, checked, timespec};
 
 // Unlike on Linux, the monotonic clocks keep running while the system is suspended. The two clocks below run
 // at the same rate, so their difference changes only during a suspend.
-pub const CLOCK_AWAKE: libc::clockid_t = libc::CLOCK_UPTIME_RAW;
-pub const CLOCK_WITH_SLEEP: libc::clockid_t = libc::CLOCK_MONOTONIC_RAW;
+pub(crate) const CLOCK_AWAKE: libc::clockid_t = libc::CLOCK_UPTIME_RAW;
+pub(crate) const CLOCK_WITH_SLEEP: libc::clockid_t = libc::CLOCK_MONOTONIC_RAW;
 
 /// Returns an ID that changes when the host reboots.
 pub fn boot_id() -> io::Result<String> {
@@ -31,17 +31,17 @@ pub fn mount_id(_: &std::fs::File) -> io::Result<String> {
     Ok(String::new())
 }
 
-pub fn ebpf_unavailable() -> Option<crate::Error> {
+pub(crate) fn ebpf_unavailable() -> Option<crate::Error> {
     Some(crate::Error::Unavailable { reason: "eBPF needs Linux".into(), hint: "use backend udp".into() })
 }
 
 impl Poller {
-    pub fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         // SAFETY: the descriptor is new, so it has no other owner. Child processes do not inherit a kqueue.
         Ok(Self(unsafe { OwnedFd::from_raw_fd(checked(libc::kqueue())?) }))
     }
 
-    pub fn add(&self, source: BorrowedFd<'_>) -> io::Result<()> {
+    pub(crate) fn add(&self, source: BorrowedFd<'_>) -> io::Result<()> {
         let change = libc::kevent {
             ident: source.as_raw_fd() as usize,
             filter: libc::EVFILT_READ,
@@ -58,7 +58,7 @@ impl Poller {
     }
 
     /// Waits until a source is readable or `timeout` elapses.
-    pub fn wait(&self, timeout: Duration) -> io::Result<Ready> {
+    pub(crate) fn wait(&self, timeout: Duration) -> io::Result<Ready> {
         // SAFETY: all-zero is a valid `kevent`.
         let mut events: [libc::kevent; READY_MAX] = unsafe { mem::zeroed() };
         let timeout = timespec(timeout);

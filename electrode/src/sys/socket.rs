@@ -1,6 +1,7 @@
 //! Socket buffers, and sending and receiving in batches.
 
 #[cfg(any(portable, test))]
+#[cfg_attr(not(portable), allow(unreachable_pub))]
 mod emulated;
 
 use std::io;

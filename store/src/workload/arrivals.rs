@@ -19,7 +19,7 @@ pub(crate) fn minimize_timer_slack() -> io::Result<()> {
 
 /// Only Linux has a timer slack per thread.
 #[cfg(not(target_os = "linux"))]
-pub fn minimize_timer_slack() -> io::Result<()> {
+pub(crate) fn minimize_timer_slack() -> io::Result<()> {
     Ok(())
 }
 

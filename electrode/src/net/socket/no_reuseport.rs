@@ -4,10 +4,10 @@ use std::io;
 
 use socket2::Socket;
 
-pub fn open_for_clients(_: &Socket) -> io::Result<Socket> {
+pub(crate) fn open_for_clients(_: &Socket) -> io::Result<Socket> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-pub fn join(_: &Socket) -> io::Result<Socket> {
+pub(crate) fn join(_: &Socket) -> io::Result<Socket> {
     Err(io::ErrorKind::Unsupported.into())
 }

@@ -3,12 +3,12 @@
 use libc::{c_int, c_uint};
 
 /// Makes [`recvmmsg`] wait only for the first message. The emulation handles this flag and does not pass it to the kernel.
-pub(crate) const MSG_WAITFORONE: c_int = 0x10000;
+pub const MSG_WAITFORONE: c_int = 0x10000;
 
 /// One message of a batch.
 #[derive(Copy, Clone)]
 #[repr(C)]
-pub(crate) struct mmsghdr {
+pub struct mmsghdr {
     /// The message's address and buffers.
     pub msg_hdr: libc::msghdr,
     /// The bytes that were sent or received.
@@ -20,7 +20,7 @@ pub(crate) struct mmsghdr {
 /// # Safety
 ///
 /// `messages` must point to `count` headers that are valid for `sendmsg`.
-pub(crate) unsafe fn sendmmsg(fd: c_int, messages: *mut mmsghdr, count: c_uint, flags: c_int) -> c_int {
+pub unsafe fn sendmmsg(fd: c_int, messages: *mut mmsghdr, count: c_uint, flags: c_int) -> c_int {
     // SAFETY: the caller guarantees that `messages` points to `count` valid headers.
     unsafe {
         transfer(std::slice::from_raw_parts_mut(messages, count as usize), |_, header| {
@@ -34,7 +34,7 @@ pub(crate) unsafe fn sendmmsg(fd: c_int, messages: *mut mmsghdr, count: c_uint, 
 /// # Safety
 ///
 /// `messages` must point to `count` headers that are valid for `recvmsg`.
-pub(crate) unsafe fn recvmmsg(
+pub unsafe fn recvmmsg(
     fd: c_int,
     messages: *mut mmsghdr,
     count: c_uint,
