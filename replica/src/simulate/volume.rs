@@ -56,6 +56,8 @@ pub(super) struct Volume {
     /// A write has failed since the last start, so a power loss may leave a torn record.
     pub has_failed_write: bool,
     /// Its replica has voted or acknowledged. Only the operator's checks use this and the following fields.
+    pub has_voted: bool,
+    /// As `has_voted`, or a recovery has counted on its replica, which may not have learned that yet.
     pub has_promised: bool,
     /// The operator has marked the directory as new, and no replica has opened it since.
     pub is_marked: bool,

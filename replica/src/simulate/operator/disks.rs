@@ -50,7 +50,7 @@ pub(crate) fn check_mistyped_bootstrap(member: usize, world: &mut World, host: u
     let (copy, Confirmed { views, peer_storage_ids, meta, .. }) = (volume.files.fork(), &volume.confirmed);
     let before = copy.operations();
     let reset = crate::storage::reset_if_unused(&copy, mode, ReplicaId(member as u8), 1, world.bugs);
-    let is_used = volume.has_promised
+    let is_used = volume.has_voted
         || views.is_some()
         || peer_storage_ids.iter().any(|storage_id| *storage_id != 0)
         || meta.needs_recovery();

@@ -311,7 +311,7 @@ impl Site {
             ));
         }
         if replica.is_normal() || replica.role() == RoleName::ViewChange {
-            (volume.has_promised, seat.voters) = (true, Some(replica.voters()));
+            (volume.has_voted, volume.has_promised, seat.voters) = (true, true, Some(replica.voters()));
         }
         seat.error.take_if(|_| replica.has_quorum());
         let state = Writes::applied_by(replica);
