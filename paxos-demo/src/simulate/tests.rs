@@ -199,6 +199,7 @@ fn operator_loses_no_write_and_repairs_group() {
     assert_eq!(summary.violation.map(|outcome| (outcome.seed, outcome.violation)), None);
     assert!(summary.coverage[Case::VoterChange] > summary.seeds, "the groups did not grow");
     assert!(summary.coverage[Case::RequestedSnapshot] > 0, "no requested snapshot was stored");
+    assert!(summary.coverage[Case::RefusedApplication] > 0, "no client refused another application");
     let [upgrades, skipped] =
         [Case::ApplicationUpgrade, Case::SkippedApplicationUpgrade].map(|case| summary.coverage[case]);
     assert!(upgrades > skipped, "{upgrades} upgrades were checked, and {skipped} skipped");
@@ -210,7 +211,7 @@ fn operator_loses_no_write_and_repairs_group() {
 fn operator_passes_rare_histories() {
     for (case, seed, first) in [
         (Case::RecoveryByDeadCoordinator, 3_942_272_637_027, 36),
-        (Case::ReadOfGivenUpWrite, 139_999_281_096, 44),
+        (Case::ReadOfGivenUpWrite, 139_999_281_096, 55),
         (Case::OutdatedFollowerAddress, 406_139_420_078, 1),
         (Case::TransferOverLostFiles, 2_746_490_680_088, 34),
         (Case::AddedTakenIndex, 269, 0),

@@ -1,6 +1,6 @@
 //! Finds the members that run on this host behind NAT. Without hairpin NAT, the host reaches them only at their listen addresses.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
 use super::session;
@@ -9,7 +9,7 @@ use super::status_client::{RESPONSE_TIMEOUT, StatusClient};
 use crate::config::Group;
 
 /// The members whose listen address belongs to this host.
-pub(super) struct Candidates {
+pub(crate) struct Candidates {
     members: Vec<usize>,
     /// The group, with those addresses.
     group: session::Group,
@@ -17,12 +17,16 @@ pub(super) struct Candidates {
 
 impl Candidates {
     pub(super) fn of(config: &Group) -> Option<Self> {
+        Self::among(config, |ip| UdpSocket::bind((ip, 0)).is_ok())
+    }
+
+    pub(crate) fn among(config: &Group, is_local: impl Fn(IpAddr) -> bool) -> Option<Self> {
         let (mut moved, mut members) = (config.clone(), Vec::new());
         for id in
             config.listen_addresses.keys().copied().filter(|id| usize::from(*id) < config.replicas.len())
         {
             if let Ok(address) = config.bind_address(id)
-                && UdpSocket::bind((address.ip(), 0)).is_ok()
+                && is_local(address.ip())
             {
                 moved.set_address(id.into(), address);
                 members.push(id.into());
@@ -33,7 +37,7 @@ impl Candidates {
     }
 
     /// Returns the candidates that respond at their address, because members on different hosts can have the same one.
-    pub(super) fn confirm(&self, socket: Arc<dyn Socket>) -> Vec<(usize, SocketAddr)> {
+    pub(crate) fn confirm(&self, socket: Arc<dyn Socket>) -> Vec<(usize, SocketAddr)> {
         let statuses = StatusClient::with_socket(socket, self.group.clone())
             .statuses(RESPONSE_TIMEOUT)
             .unwrap_or_default();

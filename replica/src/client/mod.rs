@@ -1,6 +1,6 @@
 //! Clients of a group. Each session runs one request at a time, and applies writes at most once despite loss and duplication.
 
-mod application;
+pub(crate) mod application;
 mod busy_poll;
 mod call;
 pub(crate) mod calls;

@@ -31,7 +31,7 @@ pub(crate) struct Worker<S> {
     read_batcher: ReadBatcher,
     locator: Option<Locator>,
     /// While this is set, calls wait.
-    pub(super) application_check: Option<ApplicationCheck>,
+    pub(crate) application_check: Option<ApplicationCheck>,
     group: Group,
     sockets: Arc<SocketSet<S>>,
     consumer: Consumer,

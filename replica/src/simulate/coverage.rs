@@ -38,6 +38,8 @@ pub enum Case {
     AddedTakenIndex,
     /// A member stores a snapshot that its application has requested.
     RequestedSnapshot,
+    /// A typed client refuses a group that runs another application.
+    RefusedApplication,
     /// A state transfer replaces a state machine's lost files before the next probe.
     TransferOverLostFiles,
 }

@@ -24,13 +24,13 @@ use crate::simulate::{Checked, Violation};
 /// This many small requests fill a send buffer.
 const BURST: usize = 300;
 /// How long the client may take to find its group. Lookups can fail or return old addresses for a part of that time.
-const PATIENCE_MS: u64 = 6 * DNS_LAG_MS_MAX;
+pub(super) const PATIENCE_MS: u64 = 6 * DNS_LAG_MS_MAX;
 /// Separates the IDs of this client's writes from those of the other callers.
 const ID_OFFSET: Write = 500;
 
-struct Client {
-    host: usize,
-    worker: Worker<SimUdp>,
+pub(super) struct Client {
+    pub host: usize,
+    pub worker: Worker<SimUdp>,
 }
 
 impl Client {
@@ -44,16 +44,20 @@ fn require(holds: bool, flaw: &str) -> Checked {
 }
 
 impl Operator {
-    pub(super) fn check_long_lived_client(&mut self) -> Checked {
-        self.repair()?;
+    pub(super) fn connect_client(&self) -> Client {
         let (host, config, bugs) =
             self.with(|site, world| (site.client.host, world.config.clone(), world.bugs));
         let (sockets, locator) =
             (SimSocket::bind(&self.shared, host, 0), Locator::new(&config, bugs, ambient::now()));
-        let has_names = !config.host_names.addresses.is_empty();
         let worker =
             Worker::new(session::Group::new(&config), sockets, locator).expect("a descriptor is free");
-        let client = &mut Client { host, worker };
+        Client { host, worker }
+    }
+
+    pub(super) fn check_long_lived_client(&mut self) -> Checked {
+        self.repair()?;
+        let (config, client) = (self.with(|_, world| world.config.clone()), &mut self.connect_client());
+        let has_names = !config.host_names.addresses.is_empty();
         self.check_dead_host(client)?;
         if config.durability == Durability::Process && (!has_names || self.rng.bool()) {
             return self.check_recreated_cluster(client);
@@ -89,13 +93,20 @@ impl Operator {
         }
     }
 
+    pub(super) fn submit_write(&self, client: &Client) -> (Write, Receiver<Completion>) {
+        let write = self.now() + ID_OFFSET;
+        (write, client.submit(RequestKind::Write, &write.to_le_bytes(), Mode::Independent))
+    }
+
     /// Writes until a write succeeds. Returns the ones that have failed.
-    fn write_until_served(&self, client: &mut Client) -> Result<Vec<(Write, WriteError)>, Violation> {
+    pub(super) fn write_until_served(
+        &self,
+        client: &mut Client,
+    ) -> Result<Vec<(Write, WriteError)>, Violation> {
         let (deadline, mut failed) = (self.now() + PATIENCE_MS * MS, Vec::new());
         loop {
             require(self.now() < deadline, "a client does not find its group")?;
-            let write = self.now() + ID_OFFSET;
-            let call = client.submit(RequestKind::Write, &write.to_le_bytes(), Mode::Independent);
+            let (write, call) = self.submit_write(client);
             match self.await_call(client, call)? {
                 Ok(_) => return Ok(failed),
                 Err(error) => failed.push((write, error)),

@@ -15,7 +15,7 @@ const DOWNTIME_MS_MAX: u64 = 2 * SECOND_MS;
 /// How long an orchestrator waits for one member.
 const PATIENCE_MS: u64 = 4 * DNS_LAG_MS_MAX;
 /// An idle node responds to a probe within this time.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(10);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(10);
 
 impl Operator {
     pub(super) fn run_maintenance(&mut self) -> Checked {
@@ -39,6 +39,7 @@ impl Operator {
         self.check_probe()?;
         self.check_read_only_voters()?;
         self.check_waiting_stop()?;
+        self.check_status()?;
         self.check_long_lived_client()
     }
 

@@ -13,6 +13,7 @@
 //! | `callers`, `typed_calls` | the applications on the hosts, and a remote client |
 //! | `clients` | what clients learn from copies (C22), and about a recovery (C24) |
 //! | `long_lived` | a client that outlives hosts, addresses and its cluster (C29) |
+//! | `status_checks` | what clients, commands and applications conclude from the members' status (C32) |
 //! | `site` | which host holds each member's seat, and the checks after every step (C11, C22) |
 //! | `hosts` | starts, stops, moves and copies members |
 //! | `procedures` | the manual's procedures, and the repair that follows the messages (C17, C18) |
@@ -45,6 +46,7 @@ mod probes;
 mod procedures;
 mod site;
 mod space;
+mod status_checks;
 mod steering;
 mod typed_calls;
 mod upgrades;

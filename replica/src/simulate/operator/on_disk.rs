@@ -18,6 +18,8 @@ use crate::machine::state_digest::StateDigest;
 use crate::machine::{At, Factory, Image, RequestKind, StateMachine};
 use crate::storage::files::{FileId, FileWriter, Files, SimFiles};
 
+pub(super) const APPLICATION: &str = "writes";
+
 /// Returns a factory for machines that keep their state in `files`, and behave like `empty`.
 pub(crate) fn machines_on_disk(files: &SimFiles, empty: Writes) -> Factory<Box<dyn StateMachine>> {
     let (for_open, for_restore) = (files.clone(), files.clone());
@@ -136,7 +138,7 @@ impl Journal {
 
 impl DiskStateMachine for Journal {
     fn name() -> &'static str {
-        "writes"
+        APPLICATION
     }
 
     fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), MachineError> {
