@@ -38,7 +38,7 @@ build_programs() (
     clang-*)
         scripts/setup "$1:command:$1"
         export ELECTRODE_CLANG=$1 ELECTRODE_BPF_WERROR=1
-        options=(--test kernel -p electrode --features fabric,simulation --profile unoptimized --target-dir "$work/target")
+        options=(--test kernel -p electrode --features 'fabric,simulation' --profile unoptimized --target-dir "$work/target")
         ;;
     esac
     system=$(system_of "$1")
