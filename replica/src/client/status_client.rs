@@ -109,7 +109,9 @@ impl StatusClient {
                 break;
             }
             if now >= send_at {
-                for index in missing {
+                // Members can share a listen address. The one that is there serves only the first requests of a burst.
+                let (early, late) = missing.split_at(attempts % missing.len());
+                for &index in late.iter().chain(early) {
                     let nonce = base | index as u64;
                     if attempts % 2 == 0 {
                         self.group.encode_status_request(nonce, &mut packet);

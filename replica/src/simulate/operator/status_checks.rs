@@ -20,7 +20,8 @@ impl Operator {
     pub(super) fn check_status(&mut self) -> Checked {
         self.repair()?;
         let Some(voters) = self.voters_and_leader() else { return Ok(()) };
-        self.check_local_listener(voters[0])?;
+        // The command sends its request to the member with the highest index last.
+        self.check_local_listener(voters.iter().copied().max().unwrap_or_default())?;
         voters.iter().try_for_each(|member| self.check_detailed_status(*member))?;
         // The typed clients start while the leader restarts, on a network that loses packets.
         let leader = voters[voters.len() - 1];
