@@ -51,9 +51,8 @@ fn build() -> Result<(), String> {
             .source(source)
             .clang(&clang)
             .clang_args(&arguments)
-            // libbpf-cargo skips formatting if this file does not exist. It would fail with rustup's proxy for a
-            // rustfmt that is not installed.
-            .rustfmt(out.join("no-rustfmt"))
+            // An empty path skips formatting, which would fail with rustup's proxy for a rustfmt that is not installed.
+            .rustfmt("")
             .build_and_generate(out.join(skeleton))
             .map_err(|error| format!("cannot compile {source}: {error:#}"))?;
     }

@@ -10,6 +10,7 @@
 //! - Sorts and statement journals use memory instead of temporary files.
 //! - A member that sends a snapshot needs disk space for a copy of its database.
 
+use std::cell::RefCell;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
@@ -20,7 +21,7 @@ use std::time::{Duration, Instant};
 use electrode_replica::{Api, At, Batch, DiskApp, Encoding, Image, MachineError, RestoreError, StateDigest};
 use rusqlite::functions::FunctionFlags;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::{Value as SqlValue, ValueRef};
 use rusqlite::{Connection, ErrorCode, MAIN_DB, OpenFlags, params_from_iter};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -60,7 +61,7 @@ pub enum Response {
 pub struct Database {
     dir: PathBuf,
     writer: Connection,
-    reader: Connection,
+    reader: RefCell<Connection>,
     /// Set while a client's statement runs, so that the authorizer checks it.
     is_restricted: Arc<AtomicBool>,
     time_ms: Arc<AtomicI64>,
@@ -75,7 +76,7 @@ impl Database {
     pub fn open(dir: &Path) -> Result<Self, MachineError> {
         fs::create_dir_all(dir.join(COPIES))?;
         fs::read_dir(dir.join(COPIES))?.try_for_each(|copy| fs::remove_file(copy?.path()))?;
-        let writer = Connection::open(dir.join(FILE))?;
+        let mut writer = Connection::open(dir.join(FILE))?;
         // Foreign keys are off, because a deferred violation would fail the whole batch at commit.
         writer.execute_batch(
             "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA wal_autocheckpoint = 4000; PRAGMA foreign_keys = OFF;
@@ -95,8 +96,8 @@ impl Database {
                 Err::<i64, _>(error())
             })?;
         }
-        let reader = Connection::open_with_flags(dir.join(FILE), OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-        for (connection, is_writer) in [(&writer, true), (&reader, false)] {
+        let mut reader = Connection::open_with_flags(dir.join(FILE), OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        for (connection, is_writer) in [(&mut writer, true), (&mut reader, false)] {
             // A command that needs a temporary file would stop every member that cannot create one.
             connection.execute_batch("PRAGMA temp_store = MEMORY")?;
             let is_restricted = Arc::clone(&is_restricted);
@@ -112,7 +113,7 @@ impl Database {
             free_bytes: free_bytes(&writer)?,
             dir: dir.into(),
             writer,
-            reader,
+            reader: reader.into(),
             is_restricted,
             time_ms,
             batch: Vec::new(),
@@ -262,8 +263,8 @@ impl DiskApp for Database {
 
     fn read(&self, query: Statements) -> Result<Response, MachineError> {
         let deadline = Instant::now() + QUERY_TIME_MAX;
-        self.reader.progress_handler(10_000, Some(move || Instant::now() > deadline))?;
-        self.run(&self.reader, &query)
+        self.reader.borrow_mut().progress_handler(10_000, Some(move || Instant::now() > deadline))?;
+        self.run(&self.reader.borrow(), &query)
     }
 
     fn snapshot(&self) -> Result<Image, MachineError> {
@@ -276,7 +277,7 @@ impl DiskApp for Database {
             let (read_txn, copy) = &mut *state.lock().expect("no writer panicked");
             if let Some(read_txn) = read_txn.take() {
                 let copied = read_txn
-                    .backup(MAIN_DB, &path, None)
+                    .backup(MAIN_DB, &path, None::<fn(_)>)
                     .map_err(io::Error::other)
                     .and_then(|()| File::open(&path));
                 fs::remove_file(&path)?;
@@ -374,14 +375,14 @@ fn run_statements(connection: &Connection, request: &Statements) -> Result<Respo
     Ok(Response::Rows(results))
 }
 
-fn to_sql(value: &Value) -> ToSqlOutput<'_> {
+fn to_sql(value: &Value) -> SqlValue {
     match value {
-        Value::Null => ToSqlOutput::Borrowed(ValueRef::Null),
+        Value::Null => SqlValue::Null,
         Value::Bool(flag) => (*flag).into(),
         Value::Number(number) => {
             number.as_i64().map_or(number.as_f64().unwrap_or_default().into(), Into::into)
         }
-        Value::String(text) => text.as_str().into(),
+        Value::String(text) => text.clone().into(),
         json => json.to_string().into(),
     }
 }

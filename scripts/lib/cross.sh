@@ -5,27 +5,28 @@
 
 aarch64='aarch64-unknown-linux-gnu'
 cross_dir=$(realpath -m "${CARGO_TARGET_DIR:-target}/cross")
-cross_toolchain=${ELECTRODE_CROSS_TOOLCHAIN:-$cross_dir/toolchain}
+minimum_rust=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+cross_toolchain=${ELECTRODE_CROSS_TOOLCHAIN:-$cross_dir/toolchain-$minimum_rust}
 
 has_std() { [ -d "$(rustc --print target-libdir --target "$1")" ]; }
 
-# use_conda_toolchain DIRECTORY VERSION [PACKAGE...]: installs it if necessary, and puts it first in PATH.
+# use_conda_toolchain DIRECTORY [PACKAGE...]: installs the minimum Rust version if necessary, and puts it first in PATH.
 use_conda_toolchain() {
-    local packages=(rust "rust-std-$(rustc --print host-tuple)" "${@:3}")
+    local packages=(rust "rust-std-$(rustc --print host-tuple)" "${@:2}")
     if [ ! -x "$1/bin/rustc" ]; then
         command -v micromamba >/dev/null || {
-            echo "error: install micromamba, or add the toolchain or target with rustup: ${packages[*]} $2" >&2
+            echo "error: install micromamba, or add the toolchain or target with rustup: ${packages[*]} $minimum_rust" >&2
             return 1
         }
         # The dependencies would only add a C compiler.
-        micromamba create --quiet --yes --no-deps --prefix "$1" --channel conda-forge "${packages[@]/%/=$2}" || return
+        micromamba create --quiet --yes --no-deps --prefix "$1" --channel conda-forge "${packages[@]/%/=$minimum_rust}" || return
     fi
     export PATH=$1/bin:$PATH
 }
 
 # conda-forge has no standard library for musl, so that is built from `rust-src`.
 use_cross_toolchain() {
-    use_conda_toolchain "$cross_toolchain" 1.94.0 rust-src "rust-std-$aarch64" rust-std-aarch64-apple-darwin
+    use_conda_toolchain "$cross_toolchain" rust-src "rust-std-$aarch64" rust-std-aarch64-apple-darwin
 }
 
 # Prepares this shell for `cargo --target $aarch64`. libelf and zlib are linked statically, and their headers are the host's.

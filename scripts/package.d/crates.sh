@@ -79,14 +79,13 @@ test_tools() (
 )
 
 test_minimum_rust() (
-    local minimum
-    minimum=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-    if rustup toolchain list 2>/dev/null | grep -q "^$minimum-"; then
-        export RUSTUP_TOOLCHAIN=$minimum
+    local toolchain
+    if toolchain=$(rustup toolchain list 2>/dev/null | grep -om 1 "^${minimum_rust}[.-][^ ]*"); then
+        export RUSTUP_TOOLCHAIN=$toolchain
     else
-        use_conda_toolchain "$cross_dir/rust-$minimum" "$minimum.0" || return
+        use_conda_toolchain "$cross_dir/rust-$minimum_rust" || return
     fi
-    rustc --version | grep "^rustc $minimum\." || return
+    rustc --version | grep "^rustc $minimum_rust\." || return
     new_dependent minimum packages "${crates[@]}" &&
         cargo check --quiet --features electrode-raft/tokio &&
         new_dependent minimum-prost packages electrode-raft-prost && cargo check --quiet

@@ -1,17 +1,9 @@
 //! Settings of the whole process, for the executables that contain the server.
 
-use std::ffi::{c_int, c_long};
+use std::ffi::c_long;
 
 /// The allocator that such an executable must use. It needs less memory and time for small strings than the system's.
 pub use mimalloc::MiMalloc as Allocator;
-
-/// `mi_option_page_reclaim_on_free` of mimalloc 3, which its Rust bindings do not name.
-const PAGE_RECLAIM_ON_FREE: c_int = 35;
-const NEVER: c_long = -1;
-
-unsafe extern "C" {
-    fn mi_option_set(option: c_int, value: c_long);
-}
 
 /// Restricts a statically linked glibc to its built-in name services. It would otherwise load the modules that
 /// /etc/nsswitch.conf lists, which belong to the host's glibc and can crash in this one.
@@ -21,7 +13,7 @@ fn use_built_in_name_services() {
         fn __nss_configure_lookup(
             database: *const std::ffi::c_char,
             services: *const std::ffi::c_char,
-        ) -> c_int;
+        ) -> std::ffi::c_int;
     }
     for (database, services) in
         [(c"hosts", c"files dns"), (c"passwd", c"files"), (c"group", c"files"), (c"initgroups", c"files")]
@@ -39,8 +31,20 @@ fn use_built_in_name_services() {
 pub unsafe fn configure() {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     use_built_in_name_services();
+    configure_allocator();
+}
+
+/// Configures only the allocator.
+pub fn configure_allocator() {
+    use mimalloc::{option_set, sys};
+    const NEVER: c_long = -1;
+    const ALLOW_AND_SPLIT: c_long = 1;
+    const ABOVE_EVERY_BLOCK_KIB: c_long = 4 << 20;
     // By default, a thread takes over each full page in which it frees a block. With that setting, the store's
     // compaction takes new pages instead of filling the gaps, and so needs memory when there is least.
-    // SAFETY: mimalloc ignores unknown options, and no other thread has started.
-    unsafe { mi_option_set(PAGE_RECLAIM_ON_FREE, NEVER) };
+    option_set(sys::mi_option_page_reclaim_on_free, NEVER);
+    // By default, only whole huge pages return to the system, although a replica disables those.
+    option_set(sys::mi_option_allow_thp, ALLOW_AND_SPLIT);
+    // By default, the thread that frees 32 MiB also returns them, which would stall commits. The sweeper does that work.
+    option_set(sys::mi_option_arena_purge_immediate_size, ABOVE_EVERY_BLOCK_KIB);
 }

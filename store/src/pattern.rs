@@ -37,9 +37,9 @@ impl Class {
     }
 
     fn insert(&mut self, first: usize, last: usize) {
-        for word in first / 64..=last / 64 {
+        for (word, bits) in self.0[..=last / 64].iter_mut().enumerate().skip(first / 64) {
             let (low, high) = (first.saturating_sub(word * 64), (last - word * 64).min(63));
-            self.0[word] |= (u64::MAX << low) & (u64::MAX >> (63 - high));
+            *bits |= (u64::MAX << low) & (u64::MAX >> (63 - high));
         }
     }
 

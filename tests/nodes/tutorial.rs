@@ -33,11 +33,9 @@ struct Terminal(Child, BufReader<ChildStdout>);
 
 impl Terminal {
     fn run(testbed: &TestGroup, example: &str, args: &[&str]) -> Self {
-        let tests = std::env::current_exe().unwrap();
-        let program = tests.ancestors().nth(2).unwrap().join("examples").join(example);
-        let mut command = Command::new(program);
+        let mut command = Command::new(crate::example::example_program(example));
         command.args(args).current_dir(testbed.root.path()).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().expect("build it: cargo build -p electrode-replica --examples");
+        let mut child = command.spawn().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());
         Self(child, output)
     }

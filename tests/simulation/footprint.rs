@@ -8,6 +8,12 @@ use electrode_testkit::isolated;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+fn configure_like_a_replica() {
+    electrode_server::process::configure_allocator();
+    // With huge pages, resident memory would grow in steps of 2 MiB.
+    rustix::thread::disable_transparent_huge_pages(true).unwrap();
+}
+
 /// Resident memory of this process.
 fn resident() -> f64 {
     let text = std::fs::read_to_string("/proc/self/status").unwrap();
@@ -20,8 +26,7 @@ fn size_estimate_matches_resident_memory() {
     if !isolated() {
         return;
     }
-    // With huge pages, resident memory would grow in steps of 2 MiB.
-    rustix::thread::disable_transparent_huge_pages(true).unwrap();
+    configure_like_a_replica();
     // Keep all stores alive, so that none reuses another's freed memory. The first store is not measured: it
     // only uses up the pages that the allocator already has.
     let mut stores = vec![KvStore::default()];
@@ -70,10 +75,7 @@ fn memory_stays_bounded_while_values_grow() {
     if !isolated() {
         return;
     }
-    unsafe extern "C" {
-        safe fn mi_collect(force: bool);
-    }
-    rustix::thread::disable_transparent_huge_pages(true).unwrap();
+    configure_like_a_replica();
     let (before, mut store, mut ops) = (resident(), KvStore::default(), 0_u64);
     let mut next_op = |store: &mut KvStore| {
         ops += 1;
@@ -87,7 +89,7 @@ fn memory_stays_bounded_while_values_grow() {
             keys.push(next_op(&mut store).to_le_bytes());
             store.set(&keys[keys.len() - 1], &vec![7; value_bytes], None);
         }
-        mi_collect(true);
+        mimalloc::collect(true);
         let ratio = (resident() - before) / LIMIT_BYTES as f64;
         assert!(ratio < 2.0, "{ratio:.1} times the limit with values of {value_bytes} bytes");
         for key in keys.chunks(16).flat_map(|chunk| &chunk[1..]) {

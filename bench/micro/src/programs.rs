@@ -189,7 +189,7 @@ fn ipv6_mapped_octets(ip: std::net::IpAddr) -> [u8; 16] {
 /// Runs the program once and returns the nanoseconds that the kernel reports.
 fn test_run(program: BorrowedFd<'_>, frame: &[u8]) -> io::Result<u32> {
     let mut options = libbpf_sys::bpf_test_run_opts {
-        sz: size_of::<libbpf_sys::bpf_test_run_opts>() as libbpf_sys::size_t,
+        sz: size_of::<libbpf_sys::bpf_test_run_opts>(),
         data_in: frame.as_ptr().cast(),
         data_size_in: frame.len() as u32,
         repeat: 1,
@@ -212,7 +212,7 @@ fn clock_ns(kind: libbpf_sys::bpf_prog_type) -> io::Result<f64> {
             c"elec_nothing".as_ptr(),
             c"GPL".as_ptr(),
             program.as_ptr(),
-            program.len() as libbpf_sys::size_t,
+            program.len(),
             std::ptr::null_mut(),
         )
     };

@@ -75,7 +75,7 @@ pub(crate) struct Filter {
 impl Filter {
     pub(super) fn attach(program: BorrowedFd<'_>, ifindex: u32, direction: Direction) -> io::Result<Self> {
         let hook = bpf_tc_hook {
-            sz: size_of::<bpf_tc_hook>() as libbpf_sys::size_t,
+            sz: size_of::<bpf_tc_hook>(),
             ifindex: ifindex as i32,
             attach_point: match direction {
                 Direction::Ingress => libbpf_sys::BPF_TC_INGRESS,
@@ -136,7 +136,7 @@ fn not_found() -> io::Error {
 /// Returns the handle, the priority that the kernel chose, and the program's ID.
 fn attach(program: BorrowedFd<'_>, hook: &bpf_tc_hook, handle: u32) -> io::Result<(u32, u32, u32)> {
     let mut opts = bpf_tc_opts {
-        sz: size_of::<bpf_tc_opts>() as libbpf_sys::size_t,
+        sz: size_of::<bpf_tc_opts>(),
         prog_fd: program.as_raw_fd(),
         handle,
         ..Default::default()

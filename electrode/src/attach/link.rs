@@ -36,7 +36,7 @@ impl Drop for Link {
 
 fn create(program: BorrowedFd<'_>, ifindex: u32, kind: u32, flags: u32) -> io::Result<Link> {
     let opts = libbpf_sys::bpf_link_create_opts {
-        sz: size_of::<libbpf_sys::bpf_link_create_opts>() as libbpf_sys::size_t,
+        sz: size_of::<libbpf_sys::bpf_link_create_opts>(),
         flags,
         ..Default::default()
     };

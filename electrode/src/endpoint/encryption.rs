@@ -118,7 +118,7 @@ impl Encryption {
     ) -> Result<&'a [u8], Verdict> {
         let ciphers = if client.is_some() { &self.clients } else { &self.members };
         // E4: a header tag has not authenticated the payload.
-        let unencrypted = Some(payload).filter(|_| !header.has_header_tag());
+        let unencrypted = (!header.has_header_tag()).then_some(payload);
         #[cfg(test)]
         let unencrypted = if PlantedBug::HeaderTagSuffices.is_active() { Some(payload) } else { unencrypted };
         let plaintext = match (&ciphers.by_slot[header.key_slot()], header.kind()) {

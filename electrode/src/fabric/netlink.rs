@@ -90,14 +90,14 @@ impl Netlink {
         };
         let host = end(pair.interface, pair.host_mac, NetNsFd(pair.host.as_fd().as_raw_fd()));
         let port = end(pair.port, pair.port_mac, Controller(pair.bridge));
-        self.add_link(pair.port, with_state(port, true), InfoData::Veth(InfoVeth::Peer(host)))
+        self.add_link(pair.port, with_state(port, true), InfoData::Veth(vec![InfoVeth::Peer(host)]))
     }
 
     /// Adds a veth pair with both ends in this namespace, both up.
     #[cfg(ebpf)]
     pub(crate) fn add_pair(&self, names: [&str; 2], mtu: Option<u32>) -> Result<(), FabricError> {
         let [near, far] = names.map(|name| link_message(name, mtu.map(LinkAttribute::Mtu)));
-        self.add_link(names[0], near, InfoData::Veth(InfoVeth::Peer(far)))?;
+        self.add_link(names[0], near, InfoData::Veth(vec![InfoVeth::Peer(far)]))?;
         names.into_iter().try_for_each(|name| self.set_link(self.index_of(name)?, true))
     }
 
@@ -122,7 +122,7 @@ impl Netlink {
         let mut qdisc = TcMessage::with_index(index as i32);
         qdisc.header.parent = TcHandle::ROOT;
         qdisc.attributes.push(TcAttribute::Kind(kind.into()));
-        self.change(Message::NewQueueDiscipline(qdisc), CREATE, &format!("add qdisc {kind} to link {index}"))
+        self.change(Message::NewQdisc(qdisc), CREATE, &format!("add qdisc {kind} to link {index}"))
     }
 
     /// Stops the bridge from forwarding between this port and other isolated ports.
@@ -156,7 +156,7 @@ impl Netlink {
                 entry.attributes.push(AddressAttribute::Broadcast(broadcast));
             }
             // Skip duplicate address detection, which would keep the address tentative for one second.
-            IpAddr::V6(_) => entry.header.flags |= AddressHeaderFlags::Nodad,
+            IpAddr::V6(_) => entry.header.flags |= AddressHeaderFlags::NoDad,
         }
         self.change(Message::NewAddress(entry), CREATE, &format!("add address {address}/{prefix_len}"))
     }
@@ -164,14 +164,11 @@ impl Netlink {
     /// Routes all IPv4 multicast through an interface.
     pub(crate) fn route_multicast(&self, index: u32) -> Result<(), FabricError> {
         let mut route = RouteMessage::default();
-        route.header = RouteHeader {
-            address_family: AddressFamily::Inet,
-            destination_prefix_length: 4,
-            table: RouteHeader::RT_TABLE_MAIN,
-            protocol: RouteProtocol::Static,
-            kind: RouteType::Unicast,
-            ..route.header
-        };
+        route.header.address_family = AddressFamily::Inet;
+        route.header.destination_prefix_length = 4;
+        route.header.table = RouteHeader::RT_TABLE_MAIN;
+        route.header.protocol = RouteProtocol::Static;
+        route.header.kind = RouteType::Unicast;
         let multicast = IpAddr::from([224, 0, 0, 0]);
         route.attributes = vec![RouteAttribute::Destination(multicast.into()), RouteAttribute::Oif(index)];
         self.change(Message::NewRoute(route), REPLACE, "add a route for multicast")
@@ -220,7 +217,7 @@ impl Netlink {
         for message in self.query(Message::GetNeighbour(Default::default()), NLM_F_DUMP, &action)? {
             if let Message::NewNeighbour(entry) = message
                 && (entry.header.ifindex, entry.header.family) == (index, family)
-                && !matches!(entry.header.state, NeighbourState::Permanent | NeighbourState::Noarp)
+                && !entry.header.state.intersects(NeighbourState::Permanent | NeighbourState::NoArp)
                 && let Err(error) = self.0.borrow_mut().request(Message::DelNeighbour(entry), NLM_F_ACK)
                 // The entry may have expired in the meantime.
                 && error.kind() != io::ErrorKind::NotFound

@@ -18,7 +18,7 @@ pub(super) fn programs(ifindex: u32, direction: Direction) -> io::Result<Vec<u32
     };
     let mut ids = [0u32; PROGRAMS_MAX];
     let mut opts = bpf_prog_query_opts {
-        sz: size_of::<bpf_prog_query_opts>() as libbpf_sys::size_t,
+        sz: size_of::<bpf_prog_query_opts>(),
         prog_ids: ids.as_mut_ptr(),
         ..Default::default()
     };

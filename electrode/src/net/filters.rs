@@ -45,10 +45,10 @@ pub(crate) fn clsact_filters(netlink: &mut Netlink, ifindex: u32) -> io::Result<
     let mut filters = Vec::new();
     for (direction, minor) in MINORS {
         let mut message = TcMessage::with_index(ifindex as i32);
-        message.header.parent = TcHandle { major: CLSACT, minor };
-        let responses = netlink.request(RouteNetlinkMessage::GetTrafficFilter(message), NLM_F_DUMP)?;
+        message.header.parent = TcHandle::new(CLSACT, minor);
+        let responses = netlink.request(RouteNetlinkMessage::GetFilter(message), NLM_F_DUMP)?;
         filters.extend(responses.into_iter().filter_map(|response| match response {
-            RouteNetlinkMessage::NewTrafficFilter(filter) => Some(from_message(direction, &filter)),
+            RouteNetlinkMessage::NewFilter(filter) => Some(from_message(direction, &filter)),
             _ => None,
         }));
     }
@@ -85,7 +85,7 @@ mod tests {
     fn only_bpf_filters_have_a_program() {
         let mut message = TcMessage::with_index(3);
         message.header.info = 49152 << 16 | 0x0300;
-        message.header.handle = TcHandle { major: 0, minor: 1 };
+        message.header.handle = TcHandle::new(0, 1);
         let plain = from_message(Direction::Egress, &message);
         assert_eq!((plain.priority, plain.handle, plain.program), (49152, 1, None));
         message.attributes.push(TcAttribute::Options(vec![

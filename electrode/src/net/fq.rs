@@ -10,10 +10,10 @@ use super::Netlink;
 
 /// Returns whether every TX queue of an interface uses fq.
 pub(crate) fn has_fq(ifindex: u32) -> io::Result<bool> {
-    let request = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::with_index(ifindex as i32));
+    let request = RouteNetlinkMessage::GetQdisc(TcMessage::with_index(ifindex as i32));
     let responses = Netlink::open()?.request(request, NLM_F_DUMP)?;
     let attributes = responses.iter().filter_map(|response| match response {
-        RouteNetlinkMessage::NewQueueDiscipline(qdisc) if qdisc.header.index == ifindex as i32 => {
+        RouteNetlinkMessage::NewQdisc(qdisc) if qdisc.header.index == ifindex as i32 => {
             Some(&qdisc.attributes)
         }
         _ => None,

@@ -5,13 +5,14 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use netlink_packet_core::NLM_F_DUMP;
+use libc::NETLINK_XFRM;
+use netlink_packet_core::{DefaultMessage, NLM_F_DUMP};
+use netlink_packet_core_for_xfrm::ParseableParametrized;
 use netlink_packet_xfrm::policy::{DelGetMessage, ModifyMessage};
 use netlink_packet_xfrm::{
-    Address, Selector, UserPolicyInfo, XFRM_POLICY_BLOCK, XFRM_POLICY_IN, XFRM_POLICY_OUT, XFRMNLGRP_POLICY,
-    XfrmAttrs, XfrmMessage,
+    Address, Selector, UserPolicyInfo, XFRM_MSG_GETPOLICY, XFRM_POLICY_BLOCK, XFRM_POLICY_IN,
+    XFRM_POLICY_OUT, XFRMNLGRP_POLICY, XfrmAttrs, XfrmMessage,
 };
-use netlink_sys::protocols::NETLINK_XFRM;
 
 use super::Netlink;
 
@@ -19,7 +20,7 @@ use super::Netlink;
 /// after privileges are dropped.
 pub(crate) struct Policies {
     /// The socket for policy notifications, or `None` if this kernel has no IPsec.
-    events: Option<Netlink<XfrmMessage>>,
+    events: Option<Netlink<DefaultMessage>>,
     all: Vec<Policy>,
     /// Whether notifications were lost. All traffic is then assumed to match a policy.
     is_stale: bool,
@@ -39,9 +40,9 @@ impl Policies {
         };
         let mut policies = Self { events, all: Vec::new(), is_stale: false };
         if policies.events.is_some() {
-            let request = XfrmMessage::GetPolicy(DelGetMessage::default());
+            let request = DefaultMessage::new(XFRM_MSG_GETPOLICY, Vec::new());
             for response in Netlink::connect(NETLINK_XFRM)?.request(request, NLM_F_DUMP)? {
-                policies.apply(response);
+                policies.apply(parse(&response)?);
             }
         }
         Ok(policies)
@@ -55,7 +56,14 @@ impl Policies {
     /// Applies the pending notifications.
     pub(crate) fn update(&mut self) {
         match self.events.as_mut().map(Netlink::receive_notifications) {
-            Some(Ok(Some(changes))) => changes.into_iter().for_each(|change| self.apply(change)),
+            Some(Ok(Some(changes))) => {
+                for change in changes {
+                    match parse(&change) {
+                        Ok(change) => self.apply(change),
+                        Err(_) => self.is_stale = true,
+                    }
+                }
+            }
             Some(Ok(None) | Err(_)) => self.is_stale = true,
             None => {}
         }
@@ -101,6 +109,11 @@ impl Policies {
         let first = self.all.iter().filter(applies).min_by_key(|policy| policy.info.priority);
         self.is_stale || first.is_some_and(|policy| policy.protects)
     }
+}
+
+fn parse(message: &DefaultMessage) -> io::Result<XfrmMessage> {
+    XfrmMessage::parse_with_param(message.payload(), message.message_type())
+        .map_err(|e| io::Error::new(io::ErrorKind::InvalidData, format!("netlink: {e}")))
 }
 
 fn selector_matches(selector: &Selector, from: SocketAddr, to: SocketAddr) -> bool {

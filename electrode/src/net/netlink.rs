@@ -4,11 +4,11 @@ use std::io;
 use std::marker::PhantomData;
 
 use netlink_packet_core::{
-    NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader, NetlinkMessage,
-    NetlinkPayload, NetlinkSerializable,
+    Emitable, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader,
+    NetlinkMessage, NetlinkMessagePayload, NetlinkPayload,
 };
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
+use netlink_sys::{Socket, SocketAddr};
 
 /// The maximum number of attempts at a dump. A concurrent change to the table invalidates an attempt.
 const DUMPS_MAX: usize = 10;
@@ -23,13 +23,13 @@ pub(crate) struct Netlink<M = RouteNetlinkMessage> {
 impl Netlink {
     /// Opens a socket for links, addresses, routes and neighbours.
     pub(crate) fn open() -> io::Result<Self> {
-        Self::connect(NETLINK_ROUTE)
+        Self::connect(libc::NETLINK_ROUTE)
     }
 }
 
-impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
-    pub(crate) fn connect(protocol: isize) -> io::Result<Self> {
-        let mut socket = Socket::new(protocol)?;
+impl<M: NetlinkMessagePayload + NetlinkDeserializable + Clone> Netlink<M> {
+    pub(crate) fn connect(protocol: i32) -> io::Result<Self> {
+        let socket = Socket::new(protocol)?;
         socket.bind_auto()?;
         socket.connect(&SocketAddr::new(0, 0))?;
         Ok(Self { socket, sequence: 0, messages: PhantomData })
@@ -37,7 +37,7 @@ impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
 
     /// Opens a socket that also receives the notifications of these multicast groups.
     #[cfg(ebpf)]
-    pub(crate) fn subscribe(protocol: isize, groups: &[u32]) -> io::Result<Self> {
+    pub(crate) fn subscribe(protocol: i32, groups: &[u32]) -> io::Result<Self> {
         let mut netlink = Self::connect(protocol)?;
         for &group in groups {
             netlink.socket.add_membership(group)?;
@@ -81,13 +81,9 @@ impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
 
     fn request_once(&mut self, message: M, flags: u16) -> io::Result<Responses<M>> {
         self.sequence += 1;
-        let mut header = NetlinkHeader::default();
-        header.flags = NLM_F_REQUEST | flags;
-        header.sequence_number = self.sequence;
-        let mut packet = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(message));
-        packet.finalize();
-        let mut bytes = vec![0; packet.buffer_len()];
-        packet.serialize(&mut bytes);
+        let header = NetlinkHeader::new(NLM_F_REQUEST | flags, self.sequence, 0);
+        let mut bytes = Vec::new();
+        NetlinkMessage::new(header, message.into()).emit(&mut bytes).map_err(io::Error::other)?;
         self.socket.send(&bytes, 0)?;
 
         let is_dump = flags & NLM_F_DUMP == NLM_F_DUMP;
@@ -129,7 +125,7 @@ impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
     #[cfg(ebpf)]
     fn discard_queued(&mut self) {
         loop {
-            match self.socket.recv(&mut Vec::with_capacity(1), libc::MSG_DONTWAIT) {
+            match self.socket.recv(&mut [0], libc::MSG_DONTWAIT) {
                 Err(e) if !matches!(e.raw_os_error(), Some(libc::ENOBUFS | libc::EINTR)) => return,
                 _ => {}
             }
@@ -150,7 +146,7 @@ impl<M: NetlinkDeserializable> Responses<M> {
         self.is_consistent &= message.header.flags & NLM_F_DUMP_INTR == 0;
         match message.payload {
             NetlinkPayload::Done(_) => Ok(true),
-            NetlinkPayload::Error(e) if e.code.is_some() => Err(e.to_io()),
+            NetlinkPayload::Error(e) if !e.is_ack() => Err(e.to_io()),
             NetlinkPayload::Error(_) => Ok(true),
             NetlinkPayload::InnerMessage(inner) => {
                 self.messages.push(inner);
@@ -166,7 +162,7 @@ fn split<M: NetlinkDeserializable>(datagram: &[u8]) -> io::Result<Vec<NetlinkMes
     let mut rest = datagram;
     while !rest.is_empty() {
         let message = NetlinkMessage::<M>::deserialize(rest)
-            .or_else(|_| NetlinkMessage::deserialize(&simplify(rest)))
+            .or_else(|_| NetlinkMessage::deserialize(simplify(rest)))
             .map_err(|e| io::Error::new(io::ErrorKind::InvalidData, format!("netlink: {e}")))?;
         let bytes = (message.header.length as usize).next_multiple_of(4).min(rest.len());
         if bytes == 0 {
@@ -244,14 +240,14 @@ mod tests {
         let Ok(netns) = crate::fabric::NetNs::new() else {
             return electrode_testkit::skip("overflow_discards_queued_notifications", "it needs root");
         };
-        let subscribe = || Netlink::<RouteNetlinkMessage>::subscribe(NETLINK_ROUTE, &[RTNLGRP_LINK]);
+        let subscribe = || Netlink::<RouteNetlinkMessage>::subscribe(libc::NETLINK_ROUTE, &[RTNLGRP_LINK]);
         let mut events = netns.run(subscribe).unwrap().unwrap();
         let file = tempfile::NamedTempFile::new().unwrap();
         let changes = (0..5000).map(|n| format!("link set lo mtu {}\n", 2000 + n % 2));
         std::fs::write(&file, changes.collect::<String>()).unwrap();
         assert!(netns.command("ip").arg("-batch").arg(file.path()).status().unwrap().success());
         assert!(events.receive_notifications().unwrap().is_none(), "some were lost");
-        events.socket.set_non_blocking(true).unwrap();
+        events.socket.set_nonblocking(true).unwrap();
         assert_eq!(events.receive_notifications().unwrap_err().kind(), io::ErrorKind::WouldBlock);
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use netlink_packet_core::{DefaultNla, NLM_F_DUMP};
+use netlink_packet_core::{IpProtocol, NLM_F_DUMP};
 use netlink_packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState,
@@ -12,10 +12,6 @@ use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, Ro
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use super::Netlink;
-
-const RTA_IP_PROTO: u16 = 27;
-const RTA_SPORT: u16 = 28;
-const RTA_DPORT: u16 = 29;
 
 /// The result of a route lookup.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -58,13 +54,12 @@ impl Netlink {
         message.header.address_family = family;
         message.header.destination_prefix_length = bits;
         message.header.source_prefix_length = bits;
-        let raw_attribute = |kind, bytes: &[u8]| RouteAttribute::Other(DefaultNla::new(kind, bytes.to_vec()));
         message.attributes = vec![
             RouteAttribute::Destination(RouteAddress::from(to.ip())),
             RouteAttribute::Source(RouteAddress::from(from.ip())),
-            raw_attribute(RTA_IP_PROTO, &[libc::IPPROTO_UDP as u8]),
-            raw_attribute(RTA_SPORT, &from.port().to_be_bytes()),
-            raw_attribute(RTA_DPORT, &to.port().to_be_bytes()),
+            RouteAttribute::IpProtocol(IpProtocol::Udp),
+            RouteAttribute::Sport(from.port()),
+            RouteAttribute::Dport(to.port()),
         ];
         let response = self.request(RouteNetlinkMessage::GetRoute(message), 0)?.pop();
         let Some(RouteNetlinkMessage::NewRoute(route)) = response else {
@@ -95,7 +90,7 @@ impl Netlink {
             LinkAttribute::Address(bytes) => bytes.as_slice().try_into().ok(),
             _ => None,
         });
-        Ok(LinkLayer { mac, is_noarp: link.header.flags.contains(LinkFlags::Noarp) })
+        Ok(LinkLayer { mac, is_noarp: link.header.flags.contains(LinkFlags::NoArp) })
     }
 
     /// Returns the whole neighbour table.
@@ -114,14 +109,13 @@ pub(crate) fn parse_neighbour(message: &RouteNetlinkMessage) -> Option<Neighbour
         _ => return None,
     };
     // A stale entry is usable: the kernel itself sends with it while it probes.
-    let usable = matches!(
-        entry.header.state,
+    let usable = entry.header.state.intersects(
         NeighbourState::Reachable
             | NeighbourState::Stale
             | NeighbourState::Delay
             | NeighbourState::Probe
             | NeighbourState::Permanent
-            | NeighbourState::Noarp
+            | NeighbourState::NoArp,
     );
     let (mut addr, mut mac) = (None, None);
     for attribute in &entry.attributes {

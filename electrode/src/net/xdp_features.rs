@@ -2,8 +2,8 @@
 
 use std::io;
 
-use netlink_packet_core::{NlaBuffer, NlasIterator};
-use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_GENERIC};
+use netlink_packet_core::NlasIterator;
+use netlink_sys::{Socket, SocketAddr};
 
 const GENL_ID_CTRL: u16 = 0x10;
 const CTRL_CMD_GETFAMILY: u8 = 3;
@@ -23,7 +23,7 @@ const HEADERS_BYTES: usize = 16 + 4;
 /// Returns whether the driver supports native XDP, or `None` if the kernel does not report it.
 pub(crate) fn native_xdp(ifindex: u32) -> Option<bool> {
     let features = || -> io::Result<Option<u64>> {
-        let mut socket = Socket::new(NETLINK_GENERIC)?;
+        let socket = Socket::new(libc::NETLINK_GENERIC)?;
         socket.bind_auto()?;
         socket.connect(&SocketAddr::new(0, 0))?;
         let response =
@@ -68,9 +68,7 @@ fn call(socket: &Socket, request: &[u8]) -> io::Result<Vec<u8>> {
 
 /// Returns the value of an integer attribute of two, four or eight bytes.
 fn integer_attribute(attributes: &[u8], wanted: u16) -> Option<u64> {
-    let found = NlasIterator::new(attributes)
-        .filter_map(Result::ok)
-        .find(|nla: &NlaBuffer<&[u8]>| nla.kind() == wanted)?;
+    let found = NlasIterator::new(attributes).ok()?.find(|nla| nla.kind_bare() == wanted)?;
     let bytes = found.value();
     match bytes.len() {
         2 => Some(u16::from_ne_bytes(bytes.try_into().ok()?).into()),

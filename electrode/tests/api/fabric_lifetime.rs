@@ -8,10 +8,10 @@ use std::process::{Child, Command, Stdio};
 use crate::common::hosts::{fabric, has_interface, interfaces, wait_until};
 use electrode::fabric::{Fabric, Family, NetNs, netns};
 use electrode_testkit::KillOnDrop;
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage};
+use libc::NETLINK_ROUTE;
+use netlink_packet_core::{Emitable, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkInfo, LinkMessage};
-use netlink_sys::protocols::NETLINK_ROUTE;
 
 #[test]
 fn threads_and_commands_run_inside() {
@@ -66,9 +66,8 @@ impl LinkWatch {
     fn new(namespace: &NetNs) -> Self {
         const RTMGRP_LINK: u32 = 1;
         let socket = namespace.run(|| netlink_sys::Socket::new(NETLINK_ROUTE)).unwrap().unwrap();
-        let mut socket = socket;
         socket.bind(&netlink_sys::SocketAddr::new(0, RTMGRP_LINK)).unwrap();
-        socket.set_non_blocking(true).unwrap();
+        socket.set_nonblocking(true).unwrap();
         Self(socket)
     }
 
@@ -118,14 +117,13 @@ fn connect_observer(fabric: &Fabric, observer: &NetNs) {
         LinkAttribute::NetNsFd(observer.as_fd().as_raw_fd()),
         LinkAttribute::LinkInfo(vec![
             LinkInfo::Kind(InfoKind::Veth),
-            LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer))),
+            LinkInfo::Data(InfoData::Veth(vec![InfoVeth::Peer(peer)])),
         ]),
     ];
     let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewLink(link));
     request.header.flags = NLM_F_REQUEST | NLM_F_CREATE;
-    request.finalize();
-    let mut bytes = vec![0; request.buffer_len()];
-    request.serialize(&mut bytes);
+    let mut bytes = Vec::new();
+    request.emit(&mut bytes).unwrap();
     // The kernel executes the request before `send` returns.
     let create_veth = || netlink_sys::Socket::new(NETLINK_ROUTE).unwrap().send(&bytes, 0).unwrap();
     fabric.switch().run(create_veth).unwrap();

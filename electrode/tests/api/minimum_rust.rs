@@ -6,7 +6,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// Parses a version, treating `1.88` as `1.88.0`.
+/// Parses a version, treating `1.100` as `1.100.0`.
 fn version(text: &str) -> Vec<u32> {
     let mut parts: Vec<u32> = text.split('.').map(|part| part.parse().expect("a version")).collect();
     parts.resize(3, 0);

@@ -105,16 +105,13 @@ impl PacketCounter {
 
 fn attach_filter(program: &OwnedFd, ifindex: u32, attach_point: u32) -> Option<OwnedFd> {
     let hook = bpf_tc_hook {
-        sz: size_of::<bpf_tc_hook>() as libbpf_sys::size_t,
+        sz: size_of::<bpf_tc_hook>(),
         ifindex: ifindex as i32,
         attach_point,
         ..Default::default()
     };
-    let mut opts = bpf_tc_opts {
-        sz: size_of::<bpf_tc_opts>() as libbpf_sys::size_t,
-        prog_fd: program.as_raw_fd(),
-        ..Default::default()
-    };
+    let mut opts =
+        bpf_tc_opts { sz: size_of::<bpf_tc_opts>(), prog_fd: program.as_raw_fd(), ..Default::default() };
     // SAFETY: initialised hook and options.
     let result = unsafe { libbpf_sys::bpf_tc_attach(&raw const hook, &raw mut opts) };
     assert_eq!(result, 0, "attach a foreign filter: {}", std::io::Error::from_raw_os_error(-result));

@@ -85,7 +85,7 @@ pub(super) fn load(kind: u32, program: &[bpf_insn]) -> OwnedFd {
             c"foreign".as_ptr(),
             c"GPL".as_ptr(),
             program.as_ptr(),
-            program.len() as libbpf_sys::size_t,
+            program.len(),
             std::ptr::null_mut(),
         )
     };
@@ -94,7 +94,7 @@ pub(super) fn load(kind: u32, program: &[bpf_insn]) -> OwnedFd {
 
 pub(super) fn attach(program: &OwnedFd, ifindex: u32, kind: u32, flags: u32) -> OwnedFd {
     let opts = libbpf_sys::bpf_link_create_opts {
-        sz: size_of::<libbpf_sys::bpf_link_create_opts>() as libbpf_sys::size_t,
+        sz: size_of::<libbpf_sys::bpf_link_create_opts>(),
         flags,
         ..Default::default()
     };
@@ -158,7 +158,7 @@ fn query_tcx(hook: ForeignHook) -> [Vec<u32>; 2] {
     let mut ids = [[0u32; 64]; 2];
     let [programs, links] = &mut ids;
     let mut opts = libbpf_sys::bpf_prog_query_opts {
-        sz: size_of::<libbpf_sys::bpf_prog_query_opts>() as libbpf_sys::size_t,
+        sz: size_of::<libbpf_sys::bpf_prog_query_opts>(),
         prog_ids: programs.as_mut_ptr(),
         link_ids: links.as_mut_ptr(),
         ..Default::default()

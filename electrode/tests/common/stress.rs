@@ -103,7 +103,7 @@ impl Progress {
     pub fn skip_to(&self, view: u64, op: u64) {
         let is_current = |word: &u64| word >> Self::OP_BITS == view;
         let raise = |word| is_current(&word).then(|| word.max(view << Self::OP_BITS | op));
-        let _ = self.word.fetch_update(Ordering::SeqCst, Ordering::SeqCst, raise);
+        let _ = self.word.try_update(Ordering::SeqCst, Ordering::SeqCst, raise);
     }
 
     /// Records all acks until `stop`, including those that are still in flight then.

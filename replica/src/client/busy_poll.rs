@@ -59,7 +59,7 @@ impl BusyPoll {
 
     /// Makes this caller the poller. Returns `None` if polling is disabled or backing off, or if another caller is polling.
     pub(crate) fn try_claim(&self) -> Option<SemaphorePermit<'_>> {
-        let skip = || self.calls_to_skip.fetch_update(Relaxed, Relaxed, |calls| calls.checked_sub(1)).is_ok();
+        let skip = || self.calls_to_skip.try_update(Relaxed, Relaxed, |calls| calls.checked_sub(1)).is_ok();
         if self.slice_ns.load(Relaxed) == 0 || skip() { None } else { self.poller.try_acquire().ok() }
     }
 

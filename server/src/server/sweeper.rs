@@ -1,22 +1,14 @@
 //! A background thread that purges the allocator: it returns freed memory to the operating system.
 //!
-//! By default, mimalloc returns freed memory after one second, on whichever thread calls it next. After a log
+//! By default, mimalloc returns freed memory after a few seconds, on whichever thread calls it next. After a log
 //! or snapshot was freed, that could stall a latency-critical thread for 15 ms.
 
 use std::io;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
-// Links the functions declared below, even into a program with another allocator.
-use mimalloc as _;
-
 /// The interval between purges. It is shorter than mimalloc's own purge delay, so that this thread does the work.
 const INTERVAL: Duration = Duration::from_millis(700);
-
-unsafe extern "C" {
-    safe fn mi_thread_init();
-    safe fn mi_collect(force: bool);
-}
 
 /// A handle that stops the thread when dropped.
 pub(super) struct MemoryPurger {
@@ -27,10 +19,11 @@ impl MemoryPurger {
     pub(super) fn start() -> io::Result<Self> {
         let (_shutdown, shutdown_rx) = channel();
         std::thread::Builder::new().name("sweeper".into()).spawn(move || {
-            // `mi_collect` does nothing on an uninitialised thread.
-            mi_thread_init();
+            // `collect` does nothing on an uninitialised thread.
+            // SAFETY: any thread may call this function, any number of times.
+            unsafe { mimalloc::sys::mi_thread_init() };
             while shutdown_rx.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                mi_collect(true);
+                mimalloc::collect(true);
             }
         })?;
         Ok(Self { _shutdown })
@@ -48,6 +41,7 @@ mod tests {
 
     #[test]
     fn freed_memory_is_returned_while_allocator_is_idle() {
+        crate::process::configure_allocator();
         // Support any page size from 4 to 64 KiB: size the `mincore` buffer for the smallest, and align to the largest.
         let (page, alignment) = (1 << 12, 1 << 16);
         let layout = Layout::from_size_align(16 << 20, alignment).unwrap();

@@ -246,7 +246,7 @@ mod tests {
 
     fn control() -> Arc<Control> {
         let options = libbpf_sys::bpf_map_create_opts {
-            sz: size_of::<libbpf_sys::bpf_map_create_opts>() as _,
+            sz: size_of::<libbpf_sys::bpf_map_create_opts>(),
             map_flags: libbpf_sys::BPF_F_MMAPABLE,
             ..Default::default()
         };

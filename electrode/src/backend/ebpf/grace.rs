@@ -15,7 +15,7 @@ pub(super) struct GracePeriod {
 
 fn create(kind: u32, inner: Option<&OwnedFd>) -> io::Result<OwnedFd> {
     let opts = libbpf_sys::bpf_map_create_opts {
-        sz: size_of::<libbpf_sys::bpf_map_create_opts>() as libbpf_sys::size_t,
+        sz: size_of::<libbpf_sys::bpf_map_create_opts>(),
         inner_map_fd: inner.map_or(0, |fd| fd.as_raw_fd() as u32),
         ..Default::default()
     };

@@ -341,8 +341,8 @@ pub(crate) fn sum_counters(counters: &MapHandle) -> Result<Vec<(Verdict, u64)>> 
         .unwrap_or_default();
     let mut totals = [0u64; size_of::<elec_counters>() / 8];
     for cpu in &per_cpu {
-        for (total, bytes) in totals.iter_mut().zip(cpu.chunks_exact(8)) {
-            *total += u64::from_ne_bytes(bytes.try_into().expect("chunks of eight"));
+        for (total, bytes) in totals.iter_mut().zip(cpu.as_chunks().0) {
+            *total += u64::from_ne_bytes(*bytes);
         }
     }
     Ok(Verdict::ALL.iter().copied().zip(totals).collect())

@@ -13,7 +13,6 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use netlink_packet_route::RouteNetlinkMessage::{DelNeighbour, NewNeighbour};
-use netlink_sys::protocols::NETLINK_ROUTE;
 
 use super::hooks::Hooks;
 use crate::backend::Attachment;
@@ -72,7 +71,8 @@ impl Watcher {
     /// Stores the current next hops and starts the thread, which stays in the caller's network namespace.
     pub(crate) fn start(config: &EndpointConfig, hooks: Hooks, sink: Box<dyn NextHops>) -> Result<Self> {
         // Subscribe before reading the tables, so that no change is missed.
-        let events = Netlink::subscribe(NETLINK_ROUTE, &GROUPS).map_err(Error::io("netlink subscription"))?;
+        let events =
+            Netlink::subscribe(libc::NETLINK_ROUTE, &GROUPS).map_err(Error::io("netlink subscription"))?;
         let peers = config.peers().iter().map(|peer| (peer.index(), config.members[peer.index()])).collect();
         let known_ifindex = hooks.interface.index;
         let table = NextHopTable::open(known_ifindex, config.addr(), peers, sink)?;

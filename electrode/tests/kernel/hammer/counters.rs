@@ -26,7 +26,7 @@ impl Counters {
     pub fn by_cpu(&self) -> Vec<Vec<(Verdict, u64)>> {
         let per_cpu = self.0.lookup_percpu(&0u32.to_ne_bytes(), MapFlags::ANY).unwrap().unwrap();
         let counters = |bytes: &Vec<u8>| {
-            let words = bytes.chunks_exact(8).map(|word| u64::from_ne_bytes(word.try_into().unwrap()));
+            let words = bytes.as_chunks().0.iter().copied().map(u64::from_ne_bytes);
             Verdict::ALL.iter().copied().zip(words).collect()
         };
         per_cpu.iter().map(counters).collect()

@@ -72,9 +72,7 @@ impl Admin {
         &self,
         mut check: impl FnMut(&S) -> Option<T> + Send + 'static,
     ) -> Call<T, Reason> {
-        self.poll_state(move |state| {
-            Ok(Some(state.downcast()?).filter(|_| state.is_loaded).and_then(&mut check))
-        })
+        self.poll_state(move |state| Ok(state.is_loaded.then_some(state.downcast()?).and_then(&mut check)))
     }
 
     pub(crate) fn wait_applied(&self, op: u64) -> Call<u64, Reason> {

@@ -276,8 +276,7 @@ impl Checker {
         if op.0 as usize > replica.log.len() {
             fail!("C1", node, "commits op {op}, its log ends at op {}", replica.log.len());
         }
-        for at in from as usize..op.0 as usize {
-            let value = replica.log[at];
+        for (at, &value) in replica.log[..op.0 as usize].iter().enumerate().skip(from as usize) {
             match self.committed.get(at) {
                 Some(known) if known.value == value => {}
                 Some(known) => {

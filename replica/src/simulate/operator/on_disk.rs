@@ -98,7 +98,7 @@ fn decode(bytes: &mut &[u8]) -> Option<(Vec<Write>, Records, u64)> {
     let (length, rest) = bytes.split_first_chunk()?;
     let (checksum, rest) = rest.split_first_chunk()?;
     let (body, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-    *bytes = Some(rest).filter(|_| crc32c::crc32c(body).to_le_bytes() == *checksum)?;
+    *bytes = (crc32c::crc32c(body).to_le_bytes() == *checksum).then_some(rest)?;
     Some(bincode::decode_from_slice(body, legacy()).ok()?.0)
 }
 

@@ -230,7 +230,7 @@ impl Inspector {
             libbpf_sys::bpf_map_lookup_elem(fd, (&raw const key).cast(), self.per_cpu.as_mut_ptr().cast())
         })?;
         kernel.counters = [0; Verdict::ALL.len()];
-        for cpu in self.per_cpu.chunks_exact(Verdict::ALL.len()) {
+        for cpu in self.per_cpu.as_chunks::<{ Verdict::ALL.len() }>().0 {
             for (total, count) in kernel.counters.iter_mut().zip(cpu) {
                 *total += count;
             }

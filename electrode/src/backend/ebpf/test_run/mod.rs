@@ -111,7 +111,7 @@ impl Bytecode {
 /// Runs the program once. Returns its return code and the length of its output.
 fn test_run(program: &OwnedFd, frame: &[u8], out: &mut [u8]) -> io::Result<(u32, usize)> {
     let mut opts = libbpf_sys::bpf_test_run_opts {
-        sz: size_of::<libbpf_sys::bpf_test_run_opts>() as libbpf_sys::size_t,
+        sz: size_of::<libbpf_sys::bpf_test_run_opts>(),
         data_in: frame.as_ptr().cast(),
         data_out: out.as_mut_ptr().cast(),
         data_size_in: frame.len() as u32,
