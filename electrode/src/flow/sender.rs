@@ -151,9 +151,7 @@ impl Sender {
     /// Records a cumulative ack of all packets up to `number`. Call this only if the ack covers new packets.
     pub fn on_ack(&mut self, now: u64, number: u64) {
         let (bytes_before, mut newest) = (self.bytes, None);
-        while self.packets.front().is_some_and(|packet| packet.number <= number)
-            && let Some(packet) = self.packets.pop_front()
-        {
+        while let Some(packet) = self.packets.pop_front_if(|packet| packet.number <= number) {
             self.bytes -= packet.bytes;
             self.resent_bytes -= if packet.is_resent { packet.bytes } else { 0 };
             let is_ambiguous = self.lost.remove(&packet.number) || packet.is_resent;

@@ -52,8 +52,7 @@ impl LockedDirectory {
             _ => None,
         };
         let directory = Self { handle, file };
-        let operation = if is_shared { libc::LOCK_SH } else { libc::LOCK_EX } | libc::LOCK_NB;
-        directory.files().try_for_each(|file| flock(file, operation))?;
+        directory.files().try_for_each(if is_shared { File::try_lock_shared } else { File::try_lock })?;
         Ok(directory)
     }
 
@@ -65,13 +64,8 @@ impl LockedDirectory {
 impl Drop for LockedDirectory {
     fn drop(&mut self) {
         // Closing is not enough: a child that another thread has forked shares the descriptor until it execs.
-        self.files().for_each(|file| _ = flock(file, libc::LOCK_UN));
+        self.files().for_each(|file| _ = file.unlock());
     }
-}
-
-fn flock(file: &File, operation: i32) -> io::Result<()> {
-    // SAFETY: the descriptor is open.
-    super::checked(unsafe { libc::flock(file.as_raw_fd(), operation) }).map(drop)
 }
 
 #[cfg(target_os = "linux")]

@@ -1,12 +1,11 @@
 //! Replaces a backup file atomically.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use electrode::internal::sys::files::FILE_MODE;
-use rustix::fs::{FlockOperation, flock};
 
 use crate::core::snapshot::MAGIC;
 
@@ -42,8 +41,7 @@ impl PendingFile {
         let file =
             File::options().mode(mode).read(true).write(true).create(true).truncate(false).open(&path)?;
         // Other errors mean that the file system has no locks.
-        let is_locked_by_other =
-            flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(rustix::io::Errno::WOULDBLOCK);
+        let is_locked_by_other = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
         if is_locked_by_other || !is_at_path(&file, &path) {
             return Err(io::Error::other("another backup is writing this file"));
         }

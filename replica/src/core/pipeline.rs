@@ -323,9 +323,8 @@ impl Pipeline {
 
     pub(crate) fn on_commit(&mut self, now: u64, commit: OpNumber, latencies: &mut Stages) {
         let mut newest_ns = None;
-        while let Some((_, sent_at)) = self.in_flight.front().filter(|(last, _)| *last <= commit) {
+        while let Some((_, sent_at)) = self.in_flight.pop_front_if(|(last, _)| *last <= commit) {
             latencies.committed.record(*newest_ns.insert(now - sent_at));
-            self.in_flight.pop_front();
         }
         newest_ns.into_iter().for_each(|commit_ns| self.groups.on_committed(commit_ns));
         self.stalled_since = if self.in_flight.is_empty() { NEVER } else { now };

@@ -3,7 +3,6 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
@@ -58,7 +57,7 @@ impl Ebpf {
     pub(super) fn pin(&mut self, dir: &Path) -> Result<()> {
         remove(dir)?;
         create(dir)?;
-        let lock = lock(dir, libc::LOCK_EX).map_err(|e| unavailable(dir, &e.to_string()))?;
+        let lock = lock(dir).map_err(|e| unavailable(dir, &e.to_string()))?;
         if self.keys.is_some() {
             self.key_slots.pin(&dir.join(KEYS)).map_err(|e| load_error("pin the keys", &e))?;
         }
@@ -114,16 +113,15 @@ pub(crate) fn is_bpffs(dir: &Path) -> bool {
 }
 
 /// Takes an `flock`, which the kernel releases however the process exits.
-fn lock(dir: &Path, operation: libc::c_int) -> io::Result<File> {
+fn lock(dir: &Path) -> io::Result<File> {
     let file = File::open(dir)?;
-    // SAFETY: an open descriptor.
-    let locked = unsafe { libc::flock(file.as_raw_fd(), operation) };
-    if locked == 0 { Ok(file) } else { Err(io::Error::last_os_error()) }
+    file.lock()?;
+    Ok(file)
 }
 
 /// Returns whether a process may be using this log. The check briefly delays a process that is about to lock it.
 pub(crate) fn is_in_use(dir: &Path) -> bool {
-    lock(dir, libc::LOCK_SH | libc::LOCK_NB).is_err()
+    !File::open(dir).is_ok_and(|file| file.try_lock_shared().is_ok())
 }
 
 /// Freezes the previous incarnation's log, and passes its batches of `view` after `from` to `sink`. Returns

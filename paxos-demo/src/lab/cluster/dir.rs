@@ -1,11 +1,9 @@
 //! The directory that holds a local cluster's files.
 
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FlockOperation, flock};
-use rustix::io::Errno;
 use tempfile::TempDir;
 
 use super::ClusterError;
@@ -61,10 +59,10 @@ impl LockedDir {
         }
         std::fs::create_dir_all(path).map_err(failed("make"))?;
         let handle = File::open(path).map_err(failed("open"))?;
-        match flock(&handle, FlockOperation::NonBlockingLockExclusive) {
+        match handle.try_lock() {
             Ok(()) => Ok(Self { path: path.to_owned(), handle }),
-            Err(Errno::WOULDBLOCK) => Err(ClusterError::InUse { dir: path.to_owned() }),
-            Err(error) => Err(failed("lock")(error.into())),
+            Err(TryLockError::WouldBlock) => Err(ClusterError::InUse { dir: path.to_owned() }),
+            Err(TryLockError::Error(error)) => Err(failed("lock")(error)),
         }
     }
 }
@@ -72,6 +70,6 @@ impl LockedDir {
 impl Drop for LockedDir {
     fn drop(&mut self) {
         // Closing does not release the lock while a newly forked child shares the descriptor.
-        let _ = flock(&self.handle, FlockOperation::Unlock);
+        let _ = self.handle.unlock();
     }
 }

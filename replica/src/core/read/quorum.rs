@@ -98,8 +98,8 @@ impl QuorumReads {
         ready: &mut VecDeque<Read>,
         time_ms: u64,
     ) {
-        while self.confirmed.front().is_some_and(|(query, _)| query.highest_op <= state.applied())
-            && let Some((Query { voters, .. }, reads)) = self.confirmed.pop_front()
+        while let Some((Query { voters, .. }, reads)) =
+            self.confirmed.pop_front_if(|(query, _)| query.highest_op <= state.applied())
         {
             self.count -= reads.len() as u64;
             for (caller, query) in reads {

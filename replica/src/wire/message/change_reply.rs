@@ -70,8 +70,7 @@ impl<'a> ChangeReply<'a> {
             nonce: self.nonce.into(),
         };
         out.put_slice(header.as_bytes());
-        let room = self.text.len().min(ADMIN_DATAGRAM_BYTES - size_of::<Header>());
-        let end = (0..=room).rfind(|at| self.text.is_char_boundary(*at)).unwrap_or(0);
+        let end = self.text.floor_char_boundary(ADMIN_DATAGRAM_BYTES - size_of::<Header>());
         out.put_slice(&self.text.as_bytes()[..end]);
     }
 }
