@@ -38,7 +38,7 @@ def run_main(main: Callable[[], None]) -> None:
 
 def output(*command: object) -> str:
     """Runs a command to its end. Its messages are shown only if it fails."""
-    result = subprocess.run(list(map(str, command)), stdin=subprocess.DEVNULL, capture_output=True, text=True)
+    result = subprocess.run(list(map(str, command)), stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     if result.returncode:
         raise RunFailed(f"{command[0]} failed:\n{result.stdout}{result.stderr}")
     return result.stdout

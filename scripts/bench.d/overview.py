@@ -108,9 +108,9 @@ def chart(series: Series) -> str:
     panels = {title: {system: gains(runs.where(mode=mode), system) for system in CURVES} for mode, title in PANELS.items()}
     gain_max = 1.05 * max(gain for curves in panels.values() for curve in curves.values() for gain in curve.values())
     pairs = len(runs.group_by("repeat"))
+    size = f'width="{WIDTH}" height="{HEIGHT}" viewBox="0 0 {WIDTH} {HEIGHT}"'
     parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{HEIGHT}" viewBox="0 0 {WIDTH} {HEIGHT}"'
-        ' font-family="sans-serif" fill="#1f2328">',
+        f'<svg xmlns="http://www.w3.org/2000/svg" {size} font-family="sans-serif" fill="#1f2328">',
         f'<rect width="{WIDTH}" height="{HEIGHT}" rx="8" fill="#ffffff"/>',
         text(20, 30, "Writes per second of Electrode with eBPF, relative to other systems, by value size", size=17),
         text(20, HEIGHT - 18, f"3 replicas and {CLIENTS} clients on one machine with {cpus} CPUs; medians of {pairs} pairs of runs", size=13),

@@ -35,7 +35,7 @@ def measure(program: Path, systems: list[str], mode: str, size: int, seconds: fl
     with tempfile.NamedTemporaryFile("r") as report:
         load = ["--replicas", 3, "--clients", 32, "--reads", 0, "--payload-bytes", size, "--seconds", seconds, "--repeat", 1]
         command = [program, "--systems", ",".join(systems), *load, *MODES[mode][1], "--json", report.name]
-        result = subprocess.run(list(map(str, command)), capture_output=True, text=True)
+        result = subprocess.run(list(map(str, command)), capture_output=True, text=True, check=False)
         if result.returncode:
             sys.exit(f"error: {program} failed in mode {mode} with {size} bytes:\n{result.stderr}")
         parsed: Json = json.load(report)
