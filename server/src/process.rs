@@ -37,12 +37,12 @@ pub unsafe fn configure() {
 /// Configures only the allocator.
 pub fn configure_allocator() {
     use mimalloc::{option_set, sys};
-    const NEVER: c_long = -1;
     const ALLOW_AND_SPLIT: c_long = 1;
     const ABOVE_EVERY_BLOCK_KIB: c_long = 4 << 20;
     // By default, a thread takes over each full page in which it frees a block. With that setting, the store's
     // compaction takes new pages instead of filling the gaps, and so needs memory when there is least.
-    option_set(sys::mi_option_page_reclaim_on_free, NEVER);
+    // `page_reclaim_on_free` cannot prevent it, because mimalloc reads that option before `main` starts.
+    option_set(sys::mi_option_page_max_reclaim, 0);
     // By default, only whole huge pages return to the system, although a replica disables those.
     option_set(sys::mi_option_allow_thp, ALLOW_AND_SPLIT);
     // By default, the thread that frees 32 MiB also returns them, which would stall commits. The sweeper does that work.
