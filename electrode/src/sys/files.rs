@@ -2,7 +2,6 @@
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
@@ -70,6 +69,7 @@ impl Drop for LockedDirectory {
 
 #[cfg(target_os = "linux")]
 fn is_on_nfs(file: &File) -> bool {
+    use std::os::fd::AsRawFd;
     const NFS_SUPER_MAGIC: i128 = 0x6969;
     // SAFETY: all-zero is a valid `statfs`.
     let mut stat: libc::statfs = unsafe { std::mem::zeroed() };
