@@ -302,11 +302,15 @@ fn timed_out(result: &Result<(), String>) -> bool {
 fn check(call: &'static str, phase: Phase, fault: Fault, outcome: Outcome) {
     let mut cluster = Cluster::new(call, phase, fault, 0);
     let result = cluster.trigger_fault();
-    // The request may time out during an election. Otherwise it must fail only if that is the expected outcome.
-    assert!(
-        timed_out(&result) || result.is_err() == (outcome == Fails || (phase, fault) == (Stop, Fault::Hang)),
-        "{result:?}"
-    );
+    if (phase, fault) == (Stop, Fault::Hang) {
+        // If the stop falls into a call of the state machine, that call's thread drops the state. The stop then detaches it, and succeeds.
+        if result.is_ok() {
+            cluster.notices.expect("its thread and its state are left behind");
+        }
+    } else {
+        // The request may time out during an election. Otherwise it must fail only if that is the expected outcome.
+        assert!(timed_out(&result) || result.is_err() == (outcome == Fails), "{result:?}");
+    }
     if outcome == FailsOver {
         eventually(|| {
             Some(cluster.health())
