@@ -9,6 +9,7 @@ releases=(
     034d666d # 0.1.4
     09c2914a # 0.1.5
     bea93fac # 0.1.6
+    4d5239bc # 0.2.0
 )
 release_dir=$(realpath -m "${CARGO_TARGET_DIR:-target}/releases")
 

@@ -18,7 +18,9 @@ impl Version {
     /// Release 0.2.0 adds snapshots that keep `Some(None)` (M17). It also reads the application's name in a handshake (M18),
     /// and its store has further commands.
     pub(crate) const EXACT_SNAPSHOTS: Self = Self(4);
-    pub(crate) const LATEST: Self = Self::EXACT_SNAPSHOTS;
+    /// Release 0.3.0 refuses a late copy of a session's first write (W3).
+    pub(crate) const FIFTH: Self = Self(5);
+    pub(crate) const LATEST: Self = Self::FIFTH;
 
     /// Whether the voters can change (M5). Every member then takes part in elections, and may lead (M4).
     pub(crate) fn has_dynamic_voters(self) -> bool {
