@@ -178,11 +178,17 @@ fn encryption_without_a_client_key_is_refused() {
     let mut cluster = start(spec);
     edit::apply(&cluster.key_file().unwrap(), Step::Add, Some(true)).unwrap();
     signal(cluster.pid(1).unwrap(), libc::SIGHUP);
-    wait_for_log(&cluster, 1, "set client_key_file");
+    // The file watcher logs the same reason, but only the reload says that the keys are unchanged.
+    wait_for_log(
+        &cluster,
+        1,
+        "set client_key_file in cluster.toml and restart the replica. The keys are unchanged",
+    );
     assert_eq!(statuses(&cluster)[1].node.keys.as_ref().unwrap().accepts, [1]);
     cluster.kill(2).unwrap();
     cluster.restart(2).unwrap();
-    wait_for_log(&cluster, 2, "set client_key_file");
+    // Only a start that fails adds the hint.
+    wait_for_log(&cluster, 2, "set client_key_file in cluster.toml and restart the replica (see");
 }
 
 over_both_backends!(capture_contains_no_plaintext);

@@ -36,7 +36,7 @@ fn rotation_is_seamless(backend: BackendChoice) {
         assert_eq!((replica.view.0, replica.counters.view_changes), (0, 0), "{replica:?}");
         assert_eq!(status.node.keys.unwrap().accepts, [3]);
     }
-    assert!(cluster.log_tail(0).unwrap().contains("keys: accepts 2 and 3, sends with 3"));
+    wait_for_log(&cluster, 0, "keys: accepts 2 and 3, sends with 3");
     assert!(outcome.checked > 18 * RESPONSES_PER_STEP);
 }
 
@@ -73,9 +73,15 @@ fn invalid_key_file_is_ignored(backend: BackendChoice) {
         std::fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
         for id in 0..REPLICAS {
             signal(cluster.pid(id).unwrap(), libc::SIGHUP);
-            let logged = || cluster.log_tail(id).filter(|log| log.contains(expected));
-            let log = wait_for("the logged reason", logged);
-            assert!(log.contains("are unchanged: accepts 1, sends with 1"), "{log}");
+            // The file watcher logs the same reason, before or after the reload does.
+            let is_report = |line: &&str| {
+                line.contains(expected) && line.contains("The keys are unchanged") && line.ends_with('\n')
+            };
+            let report = wait_for("the reload's report", || {
+                replica_log(&cluster, id).split_inclusive('\n').find(is_report).map(String::from)
+            });
+            assert!(report.contains("are unchanged: accepts 1, sends with 1"), "{report}");
+            let log = replica_log(&cluster, id);
             assert!(!log.contains(&secret[..30]), "{log}");
         }
         writers.wait_for_responses(RESPONSES_PER_STEP);

@@ -197,7 +197,7 @@ fn leader_leaves_a_throttled_volume() {
             testbed.write(1);
             testbed.leader() != slow
         });
-        assert!(testbed.has_logged(slow, "syncs much more slowly"));
+        testbed.await_log(slow, "syncs much more slowly");
         testbed.assert_no_data_loss();
     }
 }

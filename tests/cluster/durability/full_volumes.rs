@@ -190,7 +190,9 @@ fn full_volumes_refuse_new_data_until_it_is_deleted() {
             testbed.assert_no_data_loss();
             assert!((0..keys).all(|key| client.delete(&[round, key]).unwrap()));
         }
-        assert!(ALL.iter().any(|id| testbed.has_logged(*id, "no quorum of voters has room")));
+        wait_until("the warning", || {
+            ALL.iter().any(|id| testbed.has_logged(*id, "no quorum of voters has room"))
+        });
         // Early snapshots make room for more overwrites than the volume holds.
         (0..150).for_each(|_| wait_until("room", || client.put(b"first", &value).is_ok()));
         testbed.assert_no_data_loss();

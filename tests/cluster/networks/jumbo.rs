@@ -68,7 +68,7 @@ fn switch_without_jumbo_frames_is_detected(backend: BackendChoice) {
     set_switch_mtu(&cluster, "1500");
     assert!(write_long(&cluster, 2).0 >= 6);
     let advice = "Check that every switch supports jumbo frames";
-    assert!((0..MEMBERS).any(|id| replica_log(&cluster, id).contains(advice)));
+    wait_until(advice, || (0..MEMBERS).any(|id| replica_log(&cluster, id).contains(advice)));
     set_switch_mtu(&cluster, "9000");
     await_jumbo_frames(&cluster, backend);
 }
