@@ -225,8 +225,9 @@ pub struct EndpointConfig {
     pub keys: Option<Keys>,
     /// The keys that clients authenticate with ([`Keys::for_clients`]). With `None`, any client is accepted.
     pub client_keys: Option<Keys>,
-    /// Whether the endpoint refuses to run without `keys` if a member's address is not on loopback. It is `true` by
-    /// default. Turn it off only if you trust every host that can reach the members, because each can impersonate one.
+    /// Whether the endpoint refuses a key that does not say whether it [encrypts](crate::auth#encryption), and refuses to run
+    /// without `keys` if a member's address is not on loopback. It is `true` by default. Turn it off only if you trust every
+    /// host that can reach the members, because each can impersonate one.
     pub protected: bool,
     /// This replica's incarnation. It must be non-zero and increase at each start. Peers ignore this member's Prepares
     /// and acks until they [expect](crate::Endpoint::expect_incarnation) it, so send them a message at each start.
@@ -350,6 +351,9 @@ impl EndpointConfig {
                  On a trusted network, or in a group that already runs without keys, set `protected = false` instead"
             ));
         }
+        if self.protected {
+            self.keys.iter().chain(&self.client_keys).try_for_each(Keys::check_encryption_choice)?;
+        }
         if self.incarnation == 0 {
             return bad("incarnation 0 is reserved; incarnations start at 1".into());
         }
@@ -455,7 +459,26 @@ mod tests {
         for members in [&["10.0.0.1:1"][..], &["127.0.0.1:1", "10.0.0.2:1"], &["[fd00::1]:1"]] {
             let mut config = protected(members);
             assert!(error_of(&config).contains("set `protected = false`"));
-            config.keys = Some(Keys::new(auth::Key::new(1, [7; 16]).unwrap()));
+            config.keys = Some(Keys::new(auth::Key::new(1, [7; 16]).unwrap().with_encryption()));
+            config.validate().unwrap();
+        }
+    }
+
+    #[test]
+    fn protected_endpoint_refuses_a_key_that_has_not_chosen() {
+        let key = |id| auth::Key::new(id, [7; 16]).unwrap();
+        let chosen = Keys::new(key(1).without_encryption());
+        for (keys, client_keys) in [
+            (Keys::new(key(2)), None),
+            (chosen.clone().with(key(2)).unwrap(), None),
+            (chosen.clone(), Some(Keys::new(key(2)).for_clients())),
+        ] {
+            let mut config = EndpointConfig { keys: Some(keys), client_keys, ..config(&["10.0.0.1:1"]) };
+            config.validate().unwrap();
+            config.protected = true;
+            let error = error_of(&config);
+            assert!(error.contains("key 2") && error.contains("`without_encryption()`"), "{error}");
+            (config.keys, config.client_keys) = (Some(chosen.clone()), Some(chosen.for_clients()));
             config.validate().unwrap();
         }
     }

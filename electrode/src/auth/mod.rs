@@ -30,6 +30,8 @@
 //!
 //! A key made with [`Key::with_encryption`] also encrypts the payloads of Prepares and application messages, in user space. The
 //! kernel programs copy, log and acknowledge the ciphertext. Rotate to such a key to enable encryption in a running group.
+//! A key made with [`Key::without_encryption`] only authenticates. A [protected](crate::config::EndpointConfig::protected)
+//! endpoint refuses a key that has had neither call, so that an omission cannot send payloads in clear text.
 //!
 //! The cipher authenticates a payload several times faster than the tag does. Where no kernel program has to verify it, the tag
 //! therefore covers only the header and the cipher's own tag. Members learn from each other's messages that they may do so.
@@ -56,14 +58,15 @@ use crate::error::{Error, Result};
 pub const SECRET_BYTES: usize = 16;
 
 /// A secret with its ID. `Debug` prints only the ID, and the secret is zeroed on drop.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Eq)]
 pub struct Key {
     id: u32,
     secret: Zeroizing<[u8; SECRET_BYTES]>,
     /// The secret for tags. For an encrypting key it differs from `secret`, so a member that expects
     /// plaintext rejects ciphertext.
     tag_secret: Zeroizing<[u8; SECRET_BYTES]>,
-    encrypts: bool,
+    /// `None` if the key's owner has not chosen. Such a key only authenticates.
+    encrypts: Option<bool>,
 }
 
 /// Derives a secret with SipHash as the PRF. The inputs are shorter than any datagram, so no tag reveals the result.
@@ -79,7 +82,7 @@ fn derive(secret: &[u8; SECRET_BYTES], label: &str) -> Zeroizing<[u8; SECRET_BYT
 }
 
 impl Key {
-    /// Creates a key from a random secret.
+    /// Creates a key from a random secret. Then call [`Self::with_encryption`] or [`Self::without_encryption`].
     ///
     /// # Errors
     ///
@@ -91,18 +94,31 @@ impl Key {
                 "the secret of key {id} is all zeros; generate one from /dev/urandom"
             )));
         }
-        Ok(Self { id, tag_secret: secret.clone(), secret, encrypts: false })
+        Ok(Self { id, tag_secret: secret.clone(), secret, encrypts: None })
     }
 
     /// Makes this key [encrypt](self#encryption) as well as authenticate. All holders of the key must use the
     /// same setting, or they reject each other's tags.
     #[must_use]
     pub fn with_encryption(self) -> Self {
-        Self { tag_secret: derive(&self.secret, "encrypt"), encrypts: true, ..self }
+        Self { tag_secret: derive(&self.secret, "encrypt"), encrypts: Some(true), ..self }
+    }
+
+    /// Makes this key only authenticate, so that anyone on the path can read the payloads. On the wire, it is the same key as
+    /// one that has made no choice.
+    #[must_use]
+    pub fn without_encryption(self) -> Self {
+        Self { tag_secret: self.secret.clone(), encrypts: Some(false), ..self }
     }
 
     /// Returns whether this key encrypts.
     pub fn encrypts(&self) -> bool {
+        self.encrypts == Some(true)
+    }
+
+    /// Returns whether this key encrypts, or `None` if that has not been chosen.
+    #[doc(hidden)]
+    pub fn encryption_choice(&self) -> Option<bool> {
         self.encrypts
     }
 
@@ -110,8 +126,8 @@ impl Key {
     #[must_use]
     pub fn for_clients(&self) -> Self {
         let secret = derive(&self.secret, "client");
-        let key = Self { id: self.id, tag_secret: secret.clone(), secret, encrypts: false };
-        if self.encrypts { key.with_encryption() } else { key }
+        let key = Self { id: self.id, tag_secret: secret.clone(), secret, encrypts: self.encrypts };
+        if self.encrypts() { key.with_encryption() } else { key }
     }
 
     /// Returns the secret, for writing to a key file.
@@ -140,6 +156,13 @@ impl Key {
     pub(crate) fn words(&self) -> [u64; 2] {
         let (words, _) = self.tag_secret.as_chunks::<8>();
         [u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1])]
+    }
+}
+
+/// Keys are equal if they are the same on the wire.
+impl PartialEq for Key {
+    fn eq(&self, other: &Self) -> bool {
+        (self.id, &self.secret, self.encrypts()) == (other.id, &other.secret, other.encrypts())
     }
 }
 
@@ -197,7 +220,19 @@ impl Keys {
 
     /// Returns whether either key encrypts.
     pub fn any_encrypts(&self) -> bool {
-        self.sending.encrypts || self.secondary.as_ref().is_some_and(Key::encrypts)
+        self.sending.encrypts() || self.secondary.as_ref().is_some_and(Key::encrypts)
+    }
+
+    /// Fails if a key does not say whether it encrypts.
+    pub(crate) fn check_encryption_choice(&self) -> Result<()> {
+        match std::iter::once(&self.sending).chain(&self.secondary).find(|key| key.encrypts.is_none()) {
+            None => Ok(()),
+            Some(Key { id, .. }) => Err(Error::Config(format!(
+                "key {id} does not say whether it encrypts. For a new group, call `with_encryption()` on the Key. If a group \
+                 already runs with this key, call `without_encryption()`, which keeps its payloads in clear text until you \
+                 rotate to a key that encrypts"
+            ))),
+        }
     }
 
     /// Returns both keys, indexed by slot.
@@ -252,6 +287,16 @@ mod tests {
         assert_ne!(clients.secret()[..8], clients.secret()[8..]);
         let other = Key::new(7, [0xac; SECRET_BYTES]).unwrap();
         assert_ne!(clients, other.for_clients());
+    }
+
+    #[test]
+    fn choosing_no_encryption_changes_no_key() {
+        for chosen in [key(7).without_encryption(), key(7).with_encryption().without_encryption()] {
+            assert_eq!((&chosen, chosen.fingerprint()), (&key(7), key(7).fingerprint()));
+            assert_eq!(chosen.for_clients().fingerprint(), key(7).for_clients().fingerprint());
+            assert_eq!(chosen.for_clients().encryption_choice(), Some(false));
+        }
+        assert_ne!(key(7).with_encryption(), key(7));
     }
 
     #[test]

@@ -407,7 +407,8 @@ impl Endpoint {
     ///
     /// # Errors
     ///
-    /// [`Error::Config`] if the endpoint was opened without keys, because all members must agree on that.
+    /// [`Error::Config`] if the endpoint was opened without keys, because all members must agree on that,
+    /// or if it is [protected](EndpointConfig::protected) and a key does not say whether it encrypts.
     /// Also fails if flushing or updating the kernel's keys fails.
     #[doc(alias = "rotate_keys")]
     pub fn set_keys(&mut self, keys: &Keys) -> Result<()> {
@@ -417,6 +418,9 @@ impl Endpoint {
                  restart them"
                     .into(),
             ));
+        }
+        if self.config.protected {
+            keys.check_encryption_choice()?;
         }
         // Packets that are already queued must be sent with the old key.
         self.flush()?;
