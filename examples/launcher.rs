@@ -1,6 +1,10 @@
 //! The command line and HTTP server that both examples share.
 
-use std::path::PathBuf;
+use std::fs::{self, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use axum::http::StatusCode;
@@ -8,9 +12,11 @@ use axum::{Json, Router, routing::get};
 use clap::Parser;
 use electrode_replica::{Builder, Durability, Group, MachineError, RawNode, Reason, Watch, WriteError};
 use serde_json::json;
-use tokio::{net::TcpListener, task::JoinSet};
+use tokio::net::{TcpListener, UnixListener, UnixSocket};
+use tokio::task::JoinSet;
 
-/// Runs three members on loopback or, with --config, one member of a group. A member serves HTTP on the TCP port of its own address.
+/// Runs three members on loopback or, with --config, one member of a group. Without --socket, a member serves HTTP on the TCP
+/// port of its own address.
 #[derive(Parser)]
 struct Options {
     /// Holds the data directory of each member
@@ -21,8 +27,11 @@ struct Options {
     /// This member's index in cluster.toml
     #[arg(long, requires = "config")]
     id: Option<u8>,
-    /// Marks the first start of this member
-    #[arg(long, requires = "config")]
+    /// Serves HTTP on a Unix socket that only this user can reach. A group with keys needs this
+    #[arg(long, requires = "config", value_name = "PATH")]
+    socket: Option<PathBuf>,
+    /// Marks the first start. Without it, an empty directory is an error, because its name may be mistyped
+    #[arg(long)]
     bootstrap: bool,
     /// Replaces a member whose directory is lost
     #[arg(long, requires = "config", conflicts_with = "bootstrap")]
@@ -67,23 +76,31 @@ async fn serve<N: From<RawNode>>(
     builder: fn(Group, u8) -> Builder<N>,
     routes: fn(N) -> (Watch, Router),
 ) -> Result<(), MachineError> {
-    let (group, ids, bootstrap) = match options.config.zip(options.id) {
-        Some((config, id)) => (Group::load(config)?, id..=id, options.bootstrap),
+    let (group, ids) = match options.config.zip(options.id) {
+        Some((config, id)) => (Group::load(config)?, id..=id),
         None => {
             let addresses = (first_port..first_port + 3).map(|port| ([127, 0, 0, 1], port).into());
             let mut group = Group::new(first_port.into(), addresses.collect());
             group.set_durability(Durability::Disk);
-            // Inferring a first start is safe only because one directory holds the whole group.
-            (group, 0..=2, (0..3).all(|id| !options.dir.join(id.to_string()).exists()))
+            (group, 0..=2)
         }
     };
+    if group.protected && group.key_file.is_some() && options.socket.is_none() {
+        return Err("HTTP over TCP has neither passwords nor encryption, so it would bypass the group's keys: use --socket".into());
+    }
     let mut members = JoinSet::new();
     for id in ids {
         let address = *group.replicas.get(usize::from(id)).ok_or("--id names no member of the group")?;
-        let listener = TcpListener::bind(address).await.map_err(|error| format!("{address}: {error}"))?;
+        let name =
+            options.socket.as_ref().map_or(format!("http://{address}"), |path| path.display().to_string());
+        let listener = match &options.socket {
+            Some(path) => listen_privately(path).map(Listener::Unix),
+            None => TcpListener::bind(address).await.map(Listener::Tcp),
+        };
+        let listener = listener.map_err(|error| format!("{name}: {error}"))?;
         let node = builder(group.clone(), id)
             .data_dir(options.dir.join(id.to_string()))
-            .bootstrap(bootstrap)
+            .bootstrap(options.bootstrap)
             .replaces_lost(options.replace)
             .notices(move |notice| eprintln!("member {id}: {notice}"))
             .start()?;
@@ -93,12 +110,35 @@ async fn serve<N: From<RawNode>>(
             let status = watched.current();
             Json(json!({ "leader": status.leader, "view": status.view, "applied": status.applied }))
         };
-        tokio::spawn(axum::serve(listener, router.route("/status", get(status))).into_future());
-        println!("member {id} serves http://{address}");
+        let router = router.route("/status", get(status));
+        match listener {
+            Listener::Tcp(listener) => tokio::spawn(axum::serve(listener, router).into_future()),
+            Listener::Unix(listener) => tokio::spawn(axum::serve(listener, router).into_future()),
+        };
+        println!("member {id} serves {name}");
         members.spawn(async move {
             while watch.changed().await.is_some() {}
             watch.current().stopped
         });
     }
     members.join_next().await.transpose()?.flatten().map_or(Ok(()), |cause| Err(cause.into()))
+}
+
+enum Listener {
+    Tcp(TcpListener),
+    Unix(UnixListener),
+}
+
+/// Listens on a Unix socket that only this user can reach. It replaces a socket that an earlier process has left behind.
+fn listen_privately(path: &Path) -> io::Result<UnixListener> {
+    if path.symlink_metadata().is_ok_and(|file| file.file_type().is_socket())
+        && UnixStream::connect(path).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+    {
+        fs::remove_file(path)?;
+    }
+    let socket = UnixSocket::new_stream()?;
+    socket.bind(path)?;
+    // Nobody can connect before `listen`, so the umask does not matter.
+    fs::set_permissions(path, Permissions::from_mode(0o600))?;
+    socket.listen(1024)
 }

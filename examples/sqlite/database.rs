@@ -45,6 +45,13 @@ const NON_DETERMINISTIC: [(i32, &str); 4] = [
     (-1, "date time datetime julianday unixepoch strftime"),
 ];
 
+/// The bundled version of SQLite, such as 3055000 for 3.55.0.
+pub const SQLITE_VERSION: u32 = rusqlite::ffi::SQLITE_VERSION_NUMBER as u32;
+/// The last statement of each write. Its parameter is the version of SQLite at the member that received the write, and no other
+/// version may apply it, because versions can give the same SQL different results. It is valid SQL, so that builds without this
+/// check compute the same result.
+pub const VERSION_STATEMENT: &str = "SELECT ? AS sqlite_version";
+
 /// A list of SQL statements, each of the form `[sql, parameter, ...]`.
 pub type Statements = Vec<Vec<Value>>;
 
@@ -199,9 +206,15 @@ impl DiskApp for Database {
     const NAME: &str = "sqlite-example";
     const RESPONSE_BYTES_MAX: usize = RESPONSE_BYTES_MAX;
     const PERMANENT_FILES: &[&str] = &[FILE, "data.sqlite-wal"];
+    const FEATURE_LEVEL: u32 = SQLITE_VERSION;
+
+    /// The leader refuses a write while any member has an older SQLite.
+    fn required_feature_level(&self, command: &Statements) -> u32 {
+        split_version(command).1.unwrap_or(0)
+    }
 
     fn grows(&self, command: &Statements) -> bool {
-        let only_deletes = command.iter().all(|statement| {
+        let only_deletes = split_version(command).0.iter().all(|statement| {
             let verb = statement.first().and_then(|sql| sql.as_str()?.split_whitespace().next());
             verb.is_some_and(|verb| verb.eq_ignore_ascii_case("DELETE") || verb.eq_ignore_ascii_case("DROP"))
         });
@@ -210,6 +223,14 @@ impl DiskApp for Database {
     }
 
     fn apply(&mut self, command: Statements, at: At) -> Result<Response, MachineError> {
+        // Feature levels do not protect a member with a newer SQLite. It stops, and the write stays in its log.
+        if let Some(version) = split_version(&command).1.filter(|version| *version != SQLITE_VERSION) {
+            return Err(format!(
+                "this write needs SQLite {version}, but this build has {SQLITE_VERSION}, which could compute another result. \
+                 Start this member with the build that has SQLite {version}, and see \"Upgrade SQLite\" in the README"
+            )
+            .into());
+        }
         let response = self.retry_while_full(|| {
             self.begin()?;
             self.execute("SAVEPOINT command")?;
@@ -298,6 +319,17 @@ impl DiskApp for Database {
         let (read_txn, _) = self.begin_read()?;
         Ok(Some(StateDigest::new(0, move |hasher| crate::digest::scan(&read_txn, hasher))))
     }
+}
+
+/// Returns the client's statements, and the parameter of the [`VERSION_STATEMENT`] if the write has one.
+fn split_version(command: &Statements) -> (&[Vec<Value>], Option<u32>) {
+    if let [statements @ .., last] = &command[..]
+        && let [sql, version] = &last[..]
+        && sql == VERSION_STATEMENT
+    {
+        return (statements, u32::deserialize(version).ok());
+    }
+    (command, None)
 }
 
 fn free_bytes(connection: &Connection) -> rusqlite::Result<i64> {

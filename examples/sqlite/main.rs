@@ -6,7 +6,7 @@ mod digest;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Json, Router, body::Bytes, routing::post};
-use database::{Database, Response, Statements};
+use database::{Database, Response, SQLITE_VERSION, Statements, VERSION_STATEMENT};
 use electrode_examples::{Failure, read_failure, write_failure};
 use electrode_replica::Node;
 
@@ -23,7 +23,16 @@ fn main() -> std::process::ExitCode {
 type Reply = Result<(StatusCode, Json<Response>), Failure>;
 
 async fn execute(State(node): State<Node<Database>>, body: Bytes) -> Reply {
-    respond(&body, async |statements| node.write(statements).await.map_err(write_failure)).await
+    let write = async |mut statements: Statements| {
+        statements.push(vec![VERSION_STATEMENT.into(), SQLITE_VERSION.into()]);
+        let mut response = node.write(statements).await.map_err(write_failure)?;
+        // The client did not ask for the rows of that statement.
+        if let Response::Rows(results) = &mut response {
+            results.pop();
+        }
+        Ok(response)
+    };
+    respond(&body, write).await
 }
 
 async fn query(State(node): State<Node<Database>>, body: Bytes) -> Reply {

@@ -1,6 +1,7 @@
 //! Runs the examples as separate processes on loopback, through leader kills and a replaced member.
 
 mod job_queue;
+mod launcher;
 mod sqlite;
 
 use std::io::{self, Read, Write};

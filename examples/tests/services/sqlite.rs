@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::process::Command;
+use std::process::{Child, Command};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use electrode_replica::BackupSource;
 use electrode_replica::internal::client::StatusClient;
 use electrode_replica::internal::client::session::Group;
+use electrode_replica::{BackupSource, RawClient, WriteError};
 use electrode_testkit::by_tier;
 use serde_json::{Value, json};
 
@@ -150,6 +150,32 @@ fn diverged_row_is_detected() {
             .ok()
             .filter(|source| source.warnings().concat().contains(&format!("[{follower}] have diverged")))
     });
+}
+
+#[test]
+fn write_for_another_version_of_sqlite_is_never_applied() {
+    let cluster = Cluster::new(PROGRAM);
+    sql(&cluster, "execute", json!([["CREATE TABLE t (n)"]]));
+    assert_eq!(on_each_member(&cluster, "SELECT count(*) FROM t"), [0; 3]);
+    // The client plays a member with another build.
+    let client = RawClient::connect(&cluster.group).unwrap();
+    let write = |version: i32| {
+        let statements = json!([["INSERT INTO t VALUES (1)"], ["SELECT ? AS sqlite_version", version]]);
+        client.write(statements.to_string().into_bytes()).wait()
+    };
+    let refusal = write(rusqlite::version_number() + 1);
+    assert!(matches!(refusal, Err(WriteError::NotApplied(_))), "{refusal:?}");
+
+    assert!(write(rusqlite::version_number() - 1).is_err());
+    let has_failed =
+        |process: &mut Child| process.try_wait().unwrap().is_some_and(|status| !status.success());
+    eventually(|| cluster.processes.lock().unwrap().iter_mut().flatten().any(has_failed).then_some(()));
+    for id in 0..3 {
+        cluster.kill(id);
+        let file = cluster.path(id).join("state-0000000000000000/data.sqlite");
+        let database = rusqlite::Connection::open(file).unwrap();
+        assert_eq!(database.query_row("SELECT count(*) FROM t", [], |row| row.get(0)), Ok(0));
+    }
 }
 
 /// Reads a number from `/proc/PID/FILE`.
