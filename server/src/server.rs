@@ -1,5 +1,6 @@
 //! The replica process: its options, startup, logging, signals and privileges.
 
+pub(crate) mod access;
 pub mod args;
 pub mod choices;
 pub mod hints;

@@ -1,5 +1,6 @@
 //! The procedures of the manual in `docs/`, followed literally on virtual hosts.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -12,6 +13,7 @@ mod migrating;
 mod own_hosts;
 
 const HOSTS: usize = 3;
+const GET_GREETING: &str = "REDISCLI_AUTH=$(cat passwords) redis-cli -p 7000 get greeting";
 
 fn page(name: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(name);
@@ -77,7 +79,7 @@ impl Hosts {
         let path = format!("{}:{}", program().parent().unwrap().display(), std::env::var("PATH").unwrap());
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", self.fabric.host(host).netns().path().display()));
-        command.args(["sh", "-c", &format!("exec {line}")]).env("PATH", path).current_dir(self.dir(host));
+        command.args(["sh", "-c", &format!("exec env {line}")]).env("PATH", path).current_dir(self.dir(host));
         command.stdin(Stdio::null());
         command
     }
@@ -143,7 +145,7 @@ fn documented_procedures_work() {
     let upgrade = block(&page, "Rolling upgrade", "sh");
     (0..HOSTS).for_each(|host| drop(hosts.run_script(host, &upgrade)));
     hosts.await_group();
-    assert_eq!(hosts.run(2, "redis-cli -p 7000 get greeting"), "hello\n");
+    assert_eq!(hosts.run(2, GET_GREETING), "hello\n");
 
     // The third host loses its disk.
     const STOP: &str = "paxos-demo stop --config cluster.toml --id 0";
@@ -167,7 +169,7 @@ fn documented_procedures_work() {
     }
     hosts.run_script(2, upgrade.lines().last().unwrap());
     hosts.await_group();
-    assert_eq!(hosts.run(2, "redis-cli -p 7000 get greeting"), "hello\n");
+    assert_eq!(hosts.run(2, GET_GREETING), "hello\n");
 
     let script = block(&page, "Backup and restore", "sh");
     let (backup, restore) = script.split_once('\n').unwrap();
@@ -177,7 +179,16 @@ fn documented_procedures_work() {
         std::fs::remove_dir_all(hosts.dir(host).join("data")).unwrap();
     }
     bootstrap(&mut hosts);
-    assert_eq!(hosts.run(1, "redis-cli -p 7000 get greeting"), "\n");
+    assert_eq!(hosts.run(1, GET_GREETING), "\n");
     hosts.run_script(0, restore);
-    assert_eq!(hosts.run(1, "redis-cli -p 7000 get greeting"), "hello\n");
+    assert_eq!(hosts.run(1, GET_GREETING), "hello\n");
+}
+
+#[test]
+fn documented_backup_pipe_writes_a_private_file() {
+    let (dir, page) = (tempfile::tempdir().unwrap(), page("containers.md"));
+    let script = format!("umask 022; kubectl() {{ echo backup; }}\n{}", block(&page, "Operate", "sh"));
+    succeed(Command::new("bash").args(["-c", &script]).current_dir(&dir));
+    let modes = std::fs::read_dir(&dir).unwrap().map(|file| file.unwrap().metadata().unwrap().mode() & 0o777);
+    assert_eq!(modes.collect::<Vec<_>>(), [0o600]);
 }

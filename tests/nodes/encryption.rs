@@ -28,8 +28,11 @@ fn nodes_and_clients_work_with_the_key_and_not_without_it() {
         assert_eq!(client.read(page).wait(), Ok(5));
     }
 
-    std::fs::write(&clients, std::fs::read_to_string(&clients).unwrap().replace("encrypt = true", ""))
-        .unwrap();
+    std::fs::write(
+        &clients,
+        std::fs::read_to_string(&clients).unwrap().replace("encrypt = true", "encrypt = false"),
+    )
+    .unwrap();
     group.timeouts.request_timeout_ms = 300;
     for file in [Some(clients), None] {
         group.client_key_file = file;

@@ -72,7 +72,8 @@ impl<A: Api> Client<A> {
     ///
     /// # Errors
     ///
-    /// Fails if the key file cannot be loaded, or the socket or thread cannot be created.
+    /// Fails if the key file cannot be loaded, if a [protected](Group::protected) group beyond loopback names none, or if the
+    /// socket or thread cannot be created.
     pub fn connect(group: &Group) -> io::Result<Self> {
         Ok(Self { raw: RawClient::connect_to(group, A::APPLICATION)?, app: PhantomData })
     }
@@ -183,7 +184,7 @@ impl RawClient {
     ///
     /// # Errors
     ///
-    /// Fails if the key file cannot be loaded, or the socket or thread cannot be created.
+    /// As for [`Client::connect`].
     pub fn connect(group: &Group) -> io::Result<Self> {
         Self::connect_to(group, "")
     }

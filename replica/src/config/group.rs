@@ -78,8 +78,9 @@ pub struct Group {
     pub key_file: Option<PathBuf>,
     /// The clients' key file, resolved like `key_file`. If it is set, members ignore clients without a key.
     pub client_key_file: Option<PathBuf>,
-    /// Whether members refuse settings that admit strangers or that a reboot defeats. It is `true` by default. A group beyond
-    /// loopback then needs both key files, and keeps no log on tmpfs. Front ends such as Redis require passwords from other hosts.
+    /// Whether members and clients refuse settings that would leak or lose data. It is `true` by default. Each key must then say
+    /// whether it encrypts. A group beyond loopback needs both key files, and keeps no log on tmpfs or on an overlay file system.
+    /// A client without a key sends only to loopback addresses. Front ends such as Redis require passwords and TLS.
     pub protected: bool,
     /// The log level, for programs that take it from this file.
     pub log_level: LogLevel,

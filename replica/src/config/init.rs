@@ -3,9 +3,11 @@
 use std::fmt::{Display, Write as _};
 use std::path::{Path, PathBuf};
 
+use zeroize::Zeroizing;
+
 use super::group::Group;
 use super::key_file::{KeyFileError, edit};
-use super::{ConfigError, Durability, create_config, file, hosts};
+use super::{ConfigError, Durability, create_config, durable_file, file, hosts};
 
 const KEY_FILE: &str = "keys.toml";
 const CLIENT_KEY_FILE: &str = "clients.toml";
@@ -17,7 +19,7 @@ pub enum InitError {
     /// The addresses do not describe a group.
     #[error("{0}")]
     Members(String),
-    /// One of the three files exists, and may belong to a running group.
+    /// One of the files exists, and may belong to a running group.
     #[error("{} already exists, and is never overwritten: choose another directory for a new group", .0.display())]
     Exists(PathBuf),
     /// A key file cannot be created.
@@ -42,7 +44,17 @@ impl Group {
         path: impl AsRef<Path>,
         members: impl IntoIterator<Item = impl Display>,
     ) -> Result<(), InitError> {
-        let (path, text) = (path.as_ref(), new_config(members)?);
+        Self::init_with_password(path.as_ref(), members, None)
+    }
+
+    /// Like [`Self::init`], and also writes a random password for a front end's clients to `password_file`.
+    #[doc(hidden)]
+    pub fn init_with_password(
+        path: &Path,
+        members: impl IntoIterator<Item = impl Display>,
+        password_file: Option<&Path>,
+    ) -> Result<(), InitError> {
+        let text = new_config(members)?;
         let [keys, clients] = [KEY_FILE, CLIENT_KEY_FILE].map(|name| path.with_file_name(name));
         if path.is_dir() {
             let source =
@@ -50,22 +62,33 @@ impl Group {
             return Err(ConfigError::Write { path: path.into(), source }.into());
         }
         let exists = |file: &&Path| file.symlink_metadata().is_ok();
-        if let Some(file) = [path, &keys, &clients].into_iter().find(exists) {
+        if let Some(file) = [path, &keys, &clients].into_iter().chain(password_file).find(exists) {
             return Err(InitError::Exists(file.into()));
         }
         let cannot_write = |source| ConfigError::Write { path: path.into(), source };
         path.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(cannot_write)?;
 
         // None of these steps replaces a file. The configuration comes last, so that it never lacks its keys.
-        let remove = |file: &Path| _ = std::fs::remove_file(file);
-        edit::apply(&keys, edit::Step::New, Some(true))?;
-        edit::write_client_keys(&keys, &clients).inspect_err(|_| remove(&keys))?;
-        create_config(path, &text).map_err(cannot_write).inspect_err(|_| {
-            remove(&clients);
-            remove(&keys);
-        })?;
-        Ok(())
+        let mut written = Vec::new();
+        let mut write = || -> Result<(), InitError> {
+            edit::apply(&keys, edit::Step::New, Some(true))?;
+            written.push(keys.as_path());
+            edit::write_client_keys(&keys, &clients)?;
+            written.push(&clients);
+            if let Some(file) = password_file {
+                create_password(file)?;
+                written.push(file);
+            }
+            Ok(create_config(path, &text).map_err(cannot_write)?)
+        };
+        write().inspect_err(|_| written.iter().for_each(|file| _ = std::fs::remove_file(file)))
     }
+}
+
+fn create_password(path: &Path) -> Result<(), InitError> {
+    let line = Zeroizing::new(format!("{:032x}\n", u128::from_le_bytes(*edit::random_secret()?)));
+    durable_file::write(path, line.as_bytes(), None, 0o600)
+        .map_err(|source| ConfigError::Write { path: path.into(), source }.into())
 }
 
 /// Returns the validated text of the new cluster.toml. It leaves the tuning at its defaults.

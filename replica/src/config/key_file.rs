@@ -6,16 +6,19 @@
 //! [[keys]]
 //! id = 1
 //! secret = "00112233445566778899aabbccddeeff" # 32 hex digits
+//! encrypt = false
 //!
 //! [[keys]]
 //! id = 2
 //! secret = "..."
-//! encrypt = true # optional
+//! encrypt = true
 //! ```
 //!
 //! The file has one key, or two during a rotation (see [`electrode::auth`]). All members hold the same
 //! secrets under the same IDs. A reader of the file can impersonate a member, so it is rejected if other
 //! users can access it. No error, log line or `Debug` output contains a secret.
+//!
+//! A key without an `encrypt` line only authenticates, and a protected group refuses it.
 
 pub mod edit;
 mod parse;
@@ -32,6 +35,7 @@ use electrode::auth::{Key, Keys, SECRET_BYTES};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
+use super::group::Group;
 use super::text;
 
 /// Size limit of the file. Two keys take a few hundred bytes.
@@ -127,6 +131,31 @@ pub enum KeyFileError {
         /// Why, and what to do instead.
         reason: String,
     },
+    /// A protected client beyond loopback has no key file.
+    #[error(
+        "replica {member} at {address} is not on loopback, and without a key this client would send its requests in clear \
+         text. Copy the lines key_file and client_key_file from the members' cluster.toml, and the file that client_key_file \
+         names. If the members run without keys, set `protected = false` as they do"
+    )]
+    NoClientKey {
+        /// The first member beyond loopback.
+        member: usize,
+        /// Its address.
+        address: String,
+    },
+    /// A key of a protected group has no `encrypt` line.
+    #[error(
+        "{}: key {id} does not say whether it encrypts. If another copy of this key has an `encrypt` line, add that line below \
+         its `secret`. Otherwise add `encrypt = false`, which keeps the key as it is, and the data in clear text until you \
+         rotate to a key from `paxos-demo key add --encrypt`",
+        path.display()
+    )]
+    NoEncryptionChoice {
+        /// The file.
+        path: PathBuf,
+        /// The key.
+        id: u32,
+    },
     /// The kernel's random source failed.
     #[error("cannot get random bytes from the kernel: {0}")]
     Random(#[from] getrandom::Error),
@@ -141,10 +170,19 @@ impl KeyFile {
         text::decode(&bytes).and_then(parse::parse).map_err(|(line, reason)| line_error(line, reason))
     }
 
-    /// Like [`Self::load`], for a member. Encryption requires a client key, because otherwise anyone could request the plaintext.
-    pub fn load_for_member(path: &Path, clients_need_key: bool) -> Result<Self, KeyFileError> {
+    /// Like [`Self::load`], for keys that will be used. In a protected group, each must say whether it encrypts.
+    pub fn load_for_use(path: &Path, is_protected: bool) -> Result<Self, KeyFileError> {
         let file = Self::load(path)?;
-        match file.keys.iter().find(|key| key.encrypts() && !clients_need_key) {
+        match file.keys.iter().find(|key| is_protected && key.encryption_choice().is_none()) {
+            None => Ok(file),
+            Some(key) => Err(KeyFileError::NoEncryptionChoice { path: path.to_owned(), id: key.id() }),
+        }
+    }
+
+    /// Like [`Self::load_for_use`], for a member. Encryption requires a client key, because otherwise anyone could request the plaintext.
+    pub fn load_for_member(path: &Path, group: &Group) -> Result<Self, KeyFileError> {
+        let file = Self::load_for_use(path, group.protected)?;
+        match file.keys.iter().find(|key| key.encrypts() && group.client_key_file.is_none()) {
             None => Ok(file),
             Some(key) => Err(KeyFileError::Step {
                 path: path.to_owned(),
@@ -215,9 +253,13 @@ fn has_aes_instructions() -> bool {
     false
 }
 
-fn new_key(id: u32, secret: &Secret, encrypts: bool) -> Key {
+fn new_key(id: u32, secret: &Secret, encrypts: Option<bool>) -> Key {
     let key = Key::new(id, **secret).expect("the secret is not all zeros");
-    if encrypts { key.with_encryption() } else { key }
+    match encrypts {
+        Some(true) => key.with_encryption(),
+        Some(false) => key.without_encryption(),
+        None => key,
+    }
 }
 
 impl fmt::Debug for KeyFile {

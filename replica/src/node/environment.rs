@@ -28,7 +28,7 @@ use crate::storage::{self, StorageError};
 pub(crate) trait Environment: Debug + RefUnwindSafe + Send + Sync + UnwindSafe {
     fn read_config(&self, path: &Path) -> Result<Vec<u8>, ConfigError>;
 
-    fn read_keys(&self, path: &Path, clients_need_key: bool) -> Result<KeyFile, KeyFileError>;
+    fn read_keys(&self, path: &Path, group: &Group) -> Result<KeyFile, KeyFileError>;
 
     /// This and the next two methods access a data directory without its lock.
     fn has_file(&self, dir: &Path, name: &str) -> io::Result<bool>;
@@ -80,8 +80,8 @@ pub(crate) trait Environment: Debug + RefUnwindSafe + Send + Sync + UnwindSafe {
         None
     }
 
-    /// Returns the name of the file system that holds `dir` or will hold it, if that keeps its files only in memory.
-    fn memory_file_system(&self, _dir: &Path) -> Option<&'static str> {
+    /// Returns the name of the file system that holds `dir` or will hold it, if a reboot or a new container empties it.
+    fn volatile_file_system(&self, _dir: &Path) -> Option<&'static str> {
         None
     }
 
@@ -116,19 +116,18 @@ impl Environment for System {
         Group::read(path)
     }
 
-    fn read_keys(&self, path: &Path, clients_need_key: bool) -> Result<KeyFile, KeyFileError> {
-        KeyFile::load_for_member(path, clients_need_key)
+    fn read_keys(&self, path: &Path, group: &Group) -> Result<KeyFile, KeyFileError> {
+        KeyFile::load_for_member(path, group)
     }
 
     fn file_system_warning(&self, dir: &Path, group: &Group) -> Option<&'static str> {
         storage::VolumeReport::remount_warning(dir, group.durability)
     }
 
-    fn memory_file_system(&self, dir: &Path) -> Option<&'static str> {
+    fn volatile_file_system(&self, dir: &Path) -> Option<&'static str> {
         let dir = std::path::absolute(dir).ok()?;
         let existing = dir.ancestors().find(|path| path.exists())?;
-        // An overlay outlasts a reboot, although it ends with its container.
-        crate::platform::volatile_file_system(existing).filter(|name| *name != "overlay")
+        crate::platform::volatile_file_system(existing)
     }
 
     fn has_file(&self, dir: &Path, name: &str) -> io::Result<bool> {

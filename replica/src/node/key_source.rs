@@ -14,26 +14,30 @@ use crate::node::settings::ReloadError;
 #[derive(Debug)]
 pub(crate) struct KeySource {
     path: PathBuf,
+    /// The settings at the start. Those that concern keys cannot change without a restart.
+    group: Box<crate::config::Group>,
     requested: bool,
     key_ids: KeyIds,
     /// The ID and the fingerprint of each key in use.
     pub(super) fingerprints: Vec<(u32, u32)>,
     /// A description of the keys in use, for the log.
     summary: String,
-    clients: Option<Group>,
+    /// The member's own clients, whose key follows the file.
+    clients: Group,
     environment: Arc<dyn Environment>,
 }
 
 impl KeySource {
-    pub(super) fn new(environment: Arc<dyn Environment>, path: PathBuf) -> Self {
+    /// Returns `None` if the group has no keys.
+    pub(super) fn of(
+        environment: &Arc<dyn Environment>,
+        group: &crate::config::Group,
+        clients: &Group,
+    ) -> Option<Self> {
+        let (path, group) = (group.key_file.clone()?, Box::new(group.clone()));
+        let (clients, environment) = (clients.clone(), Arc::clone(environment));
         let (requested, key_ids, fingerprints, summary) = Default::default();
-        Self { path, requested, key_ids, fingerprints, summary, clients: None, environment }
-    }
-
-    /// Keeps the client key of `clients` up to date.
-    #[must_use]
-    pub(crate) fn with_clients(self, clients: Group) -> Self {
-        Self { clients: Some(clients), ..self }
+        Some(Self { path, group, requested, key_ids, fingerprints, summary, clients, environment })
     }
 
     fn apply_keys(&mut self, file: &KeyFile) {
@@ -41,13 +45,11 @@ impl KeySource {
         self.fingerprints =
             file.keys().slots().iter().flatten().map(|key| (key.id(), key.fingerprint())).collect();
         self.summary = file.to_string();
-        if let Some(clients) = &self.clients {
-            clients.set_key(file.for_clients().keys().sends_with());
-        }
+        self.clients.set_key(file.for_clients().keys().sends_with());
     }
 
-    pub(super) fn read_for_member(&mut self, clients_need_key: bool) -> Result<KeyFile, KeyFileError> {
-        self.environment.read_keys(&self.path, clients_need_key).inspect(|file| self.apply_keys(file))
+    pub(super) fn read_for_member(&mut self) -> Result<KeyFile, KeyFileError> {
+        self.environment.read_keys(&self.path, &self.group).inspect(|file| self.apply_keys(file))
     }
 
     pub(super) fn summary(&self) -> &str {
@@ -69,7 +71,7 @@ impl KeySource {
         if !std::mem::take(&mut self.requested) {
             return None;
         }
-        let file = self.environment.read_keys(&self.path, endpoint.authenticates_clients());
+        let file = self.environment.read_keys(&self.path, &self.group);
         let result = file.map_err(ReloadError::from).and_then(|file| {
             endpoint.set_keys(&file.keys())?;
             self.apply_keys(&file);

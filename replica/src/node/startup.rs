@@ -322,6 +322,8 @@ impl Startup {
         group.check_keys()?;
         group.joins = self.joins;
         self.durability.into_iter().for_each(|durability| group.set_durability(durability));
+        // The operator should learn of this before waiting for peers, and before marking the directory.
+        self.data_dir.iter().try_for_each(|dir| group.check_file_system(&*self.environment, dir))?;
         let is_local =
             |address: SocketAddr| !address.ip().is_unspecified() && self.environment.has_address(address);
         if own_host.is_some() && group.listen_address(self.id).is_none() && !is_local(group.replicas[me]) {
@@ -339,10 +341,8 @@ impl Startup {
 
     fn probe_peers(&mut self, group: Group, names: Box<NameCache>) -> Result<Progress, OpenError> {
         let peers = session::Group::new(&group);
-        if let Some(file) = group.key_file.clone() {
-            KeySource::new(Arc::clone(&self.environment), file)
-                .with_clients(peers.clone())
-                .read_for_member(group.client_key_file.is_some())?;
+        if let Some(mut keys) = KeySource::of(&self.environment, &group, &peers) {
+            keys.read_for_member()?;
         }
         let failed = OpenError::listen(&group, self.id);
         let key @ (address, _) = (group.bind_address(self.id).map_err(failed)?, group.wire_hash());

@@ -82,7 +82,7 @@ impl Environment for SimEnvironment {
         Ok(group.to_toml().into_bytes())
     }
 
-    fn read_keys(&self, _: &Path, _: bool) -> Result<KeyFile, KeyFileError> {
+    fn read_keys(&self, _: &Path, _: &Group) -> Result<KeyFile, KeyFileError> {
         let mut world = lock(&self.shared);
         world.nodes[self.node].key_step_read = world.key_step;
         Ok(keys::at_step(world.key_step))

@@ -111,11 +111,11 @@ pub(crate) fn check(args: &CheckArgs, config: &Group) -> Result<(), CheckError> 
         }
     }
     if let Some(path) = &config.key_file {
-        let file = KeyFile::load_for_member(path, config.client_key_file.is_some())?;
+        let file = KeyFile::load_for_member(path, config)?;
         println!("{}", describe_keys(path, &file));
         file.speed_warning().into_iter().for_each(|warning| println!("warning: {warning}"));
         if let Some(clients) = &config.client_key_file {
-            super::client_key::check(clients, &file);
+            super::client_key::check(clients, &file, config.protected);
         }
     }
 

@@ -28,9 +28,9 @@ pub(crate) fn print_hint(config: &Group) {
 }
 
 /// Prints whether the client key in `path` is derived from a key in the members' key file.
-pub(super) fn check(path: &Path, member_keys: &KeyFile) {
+pub(super) fn check(path: &Path, member_keys: &KeyFile, is_protected: bool) {
     const REMEDY: &str = "`client`, `backup`, `reload` and `stop` need the current client key: derive it with `paxos-demo key client`";
-    match KeyFile::load(path).map(|file| file.keys().sends_with().clone()) {
+    match KeyFile::load_for_use(path, is_protected).map(|file| file.keys().sends_with().clone()) {
         Ok(key) if member_keys.keys().for_clients().slots().iter().flatten().any(|known| *known == key) => {
             println!("client key file {}: key {} matches the key file", path.display(), key.id());
         }

@@ -5,10 +5,12 @@ use std::path::PathBuf;
 use clap::Args;
 use electrode_replica::{Group, InitError};
 
-/// Write the cluster.toml and the keys of a new, durable and encrypted group.
+use crate::server::access::default_password_file;
+
+/// Write the cluster.toml, the keys and the Redis password of a new, durable and encrypted group.
 ///
-/// It writes keys.toml, which only members need, and clients.toml beside the configuration, and never overwrites a file.
-/// Run it once, and copy the three files to every member.
+/// It writes keys.toml, which only members need, clients.toml and passwords beside the configuration, and never overwrites
+/// a file. Run it once, and copy the four files to every member.
 #[derive(Debug, Args)]
 pub struct InitArgs {
     /// Each member's address or host name with its port, such as 10.0.0.1:7100. The first gets index 0.
@@ -20,10 +22,10 @@ pub struct InitArgs {
 }
 
 pub(crate) fn run(args: &InitArgs) -> Result<(), InitError> {
-    Group::init(&args.config, &args.members)?;
+    Group::init_with_password(&args.config, &args.members, Some(&default_password_file(&args.config)))?;
     println!(
-        "Wrote {}, and keys.toml and clients.toml beside it. Next: copy all three to every member with their permissions, \
-         and start each replica once with --bootstrap. Clients do not need keys.toml.",
+        "Wrote {}, and keys.toml, clients.toml and passwords beside it. Next: copy all four to every member with their permissions, \
+         and start each replica once with --bootstrap. UDP clients need clients.toml, and Redis clients the password.",
         args.config.display()
     );
     Ok(())

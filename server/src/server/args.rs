@@ -33,11 +33,11 @@ pub struct ReplicaArgs {
     /// How programs are attached at TC.
     #[arg(long, value_enum, default_value_t = TcChoice::Auto, hide_default_value = true)]
     pub tc: TcChoice,
-    /// Serve Redis clients (RESP) on this address.
+    /// Serve Redis clients (RESP) in clear text on this loopback address. Use --resp-tls for other hosts.
     #[arg(long, value_name = "ADDR")]
     pub resp: Option<SocketAddr>,
     /// Require a password from this file (one per line) from Redis clients. The file is read at each authentication
-    /// attempt.
+    /// attempt [default for --resp and --resp-tls in a protected group with keys: `passwords` beside cluster.toml].
     #[arg(long, value_name = "FILE", requires = "redis")]
     pub resp_passwords: Option<PathBuf>,
     /// Serve Redis clients over TLS on this address.

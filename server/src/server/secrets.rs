@@ -1,7 +1,6 @@
 //! Tells the operator when the file of a password, certificate or key stops working, before a client or a restart finds out.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
@@ -17,14 +16,12 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) struct Secrets {
     passwords: Passwords,
     certificate: Option<Certificate>,
-    key_file: Option<PathBuf>,
-    clients_need_key: bool,
+    group: Group,
 }
 
 impl Secrets {
     pub(crate) fn new(passwords: Passwords, certificate: Option<Certificate>, group: &Group) -> Self {
-        let (key_file, clients_need_key) = (group.key_file.clone(), group.client_key_file.is_some());
-        Self { passwords, certificate, key_file, clients_need_key }
+        Self { passwords, certificate, group: group.clone() }
     }
 
     /// Returns the problems of the Redis listeners' files, for the report of a reload, which covers the key file itself.
@@ -33,10 +30,8 @@ impl Secrets {
     }
 
     fn problems(&self) -> Vec<String> {
-        let keys = self
-            .key_file
-            .as_ref()
-            .and_then(|path| KeyFile::load_for_member(path, self.clients_need_key).err());
+        let keys =
+            self.group.key_file.as_ref().and_then(|path| KeyFile::load_for_member(path, &self.group).err());
         let keys = keys.map(|error| format!("{error}. This replica keeps its keys, but could not restart"));
         self.redis_problems().chain(keys).collect()
     }

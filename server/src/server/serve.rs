@@ -11,6 +11,7 @@ use electrode_replica::{Group, OpenError, RawNode, StartMode, Startup, Stopped};
 use socket2::{Domain, SockRef, Socket, Type};
 use tokio::sync::watch;
 
+use super::access;
 use super::secrets::Secrets;
 use super::sweeper::MemoryPurger;
 use crate::metrics::{Phase, serve_phases};
@@ -58,19 +59,6 @@ pub enum ServeError {
     ListenAt { path: PathBuf, source: std::io::Error },
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    /// Remote Redis clients would be unauthenticated.
-    #[error(
-        "Redis clients on other hosts would need no password on {0}: specify --resp-passwords, or listen on 127.0.0.1. To \
-         keep an existing group as it is, or on a trusted network, set `protected = false` in cluster.toml"
-    )]
-    Open(SocketAddr),
-    /// UDP clients could bypass the Redis passwords.
-    #[error(
-        "Redis clients need a password, but UDP clients on {0} would be unauthenticated: the group needs key_file and \
-         client_key_file, which `paxos-demo init` creates for a new group. To keep an existing group as it is, set \
-         `protected = false` in cluster.toml"
-    )]
-    OpenOverUdp(SocketAddr),
     #[error(transparent)]
     Passwords(#[from] PasswordError),
     /// The namespace could not be entered.
@@ -104,7 +92,8 @@ pub(crate) fn run(args: &ReplicaArgs) -> Result<(), ServeError> {
     log::init(args.log);
     let mut startup =
         Startup::new(&args.config, args.id).map_err(|error| translate(error, args))?.join(args.join);
-    check_access(args, startup.settings())?;
+    let password_file = access::password_file(args, startup.settings());
+    check_access(args, startup.settings(), password_file.is_some())?;
     // Disable transparent huge pages, because faulting one in stalls commits for milliseconds. The call fails
     // only on kernels without them.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
@@ -125,7 +114,7 @@ pub(crate) fn run(args: &ReplicaArgs) -> Result<(), ServeError> {
     // Open the files after switching users, so that permission errors show now. Open them before the endpoint
     // too: attaching the eBPF programs can reset the NIC, which would happen each time a supervisor retries a
     // failed start.
-    let passwords = args.resp_passwords.as_deref().map(Passwords::in_file).transpose()?.unwrap_or_default();
+    let passwords = password_file.as_deref().map(Passwords::in_file).transpose()?.unwrap_or_default();
     let certificate = args.resp_cert.as_deref().zip(args.resp_key.as_deref());
     let certificate =
         certificate.map(|(certificate, key)| Certificate::load(certificate, key)).transpose()?;
@@ -136,7 +125,9 @@ pub(crate) fn run(args: &ReplicaArgs) -> Result<(), ServeError> {
     let (config, mode) = wait_to_start(args, startup, &phase).map_err(|error| translate(error, args))?;
     // From here on the process changes files, so signals are queued until the node has started.
     drop(exit_on_signal);
-    check_access(args, &config)?.iter().for_each(|warning| tracing::warn!("{warning}"));
+    check_access(args, &config, password_file.is_some())?
+        .iter()
+        .for_each(|warning| tracing::warn!("{warning}"));
     log::set_level(config.log_level);
     let (resp, resp_tls) =
         (resp.map(|listen| listen()).transpose()?, resp_tls.map(|listen| listen()).transpose()?);
@@ -219,22 +210,18 @@ pub(crate) fn run(args: &ReplicaArgs) -> Result<(), ServeError> {
     }
 }
 
-/// Refuses Redis listeners that strangers could use or bypass. If the group is not protected, returns a warning instead.
-fn check_access(args: &ReplicaArgs, config: &Group) -> Result<Option<&'static str>, ServeError> {
-    let exposed =
-        [args.resp, args.resp_tls].into_iter().flatten().find(|addr| !addr.ip().to_canonical().is_loopback());
-    let (error, warning) = match (&args.resp_passwords, exposed) {
-        (None, Some(addr)) => (
-            ServeError::Open(addr),
-            "Redis clients on other hosts need no password: use --resp-passwords to require one",
-        ),
-        (Some(_), _) if config.client_key_file.is_none() => (
-            ServeError::OpenOverUdp(config.replicas[usize::from(args.id)]),
-            "Redis clients need a password, but UDP clients can bypass it: set client_key_file in cluster.toml",
-        ),
-        _ => return Ok(None),
-    };
-    if config.protected { Err(error) } else { Ok(Some(warning)) }
+/// Refuses Redis listeners that strangers could use or bypass. If the group is not protected, returns warnings instead.
+fn check_access(args: &ReplicaArgs, config: &Group, has_passwords: bool) -> Result<Vec<String>, ServeError> {
+    let exposures: Vec<_> =
+        access::exposures(args, config, has_passwords).iter().map(ToString::to_string).collect();
+    if exposures.is_empty() || !config.protected {
+        return Ok(exposures);
+    }
+    Err(ServeError::Refused(format!(
+        "{}. To keep an existing group as it is, or if you trust every host and user that can reach it, set \
+         `protected = false` in cluster.toml",
+        exposures.join(". Also, ")
+    )))
 }
 
 /// Binds a Redis port, and returns a closure that starts listening. Until then, clients are refused and can try another replica.

@@ -48,6 +48,8 @@ fn clients_need_a_valid_key() {
     );
     let config = path("cluster.toml");
     write(&config, &text).unwrap();
+    write(path("passwords"), "secret").unwrap();
+    std::fs::set_permissions(path("passwords"), PermissionsExt::from_mode(0o600)).unwrap();
     let resp = format!("127.0.0.1:{}", ports + 3);
     let group = [0, 1, 2].map(|id| {
         let mut command = Command::new(program());
@@ -67,11 +69,9 @@ fn clients_need_a_valid_key() {
     let long = "x".repeat(10_000);
     assert!(client(&config, "5000", &["put", "long", &long]).status.success());
     assert_eq!(stdout(&client(&config, "5000", &["get", "long"])).trim(), long);
-    assert_eq!(
-        Redis::connect(resp.parse().unwrap()).call(&["GET", "k"]),
-        "v",
-        "the Redis front end has the client key"
-    );
+    let mut redis = Redis::connect(resp.parse().unwrap());
+    assert_eq!(redis.call(&["AUTH", "secret"]), "+OK");
+    assert_eq!(redis.call(&["GET", "k"]), "v", "the Redis front end has the client key");
 
     // Clients with no key, or with another group's key, get no response.
     let keyless_config = path("without.toml");
@@ -149,7 +149,7 @@ fn clients_need_a_valid_key() {
     succeed(cli("key drop").arg(&members).arg("1"));
     reload_all("accepts 2, sends with 2");
     assert!(is_served(&config));
-    assert_eq!(Redis::connect(resp.parse().unwrap()).call(&["GET", "k"]), "v");
+    assert_eq!(redis.call(&["GET", "k"]), "v");
     write(&wrong_key_config, text.replace("clients.toml", "old.toml")).unwrap();
     assert!(!client(&wrong_key_config, "400", &["get", "k"]).status.success());
     assert!(stderr(&check(&wrong_key_config)).contains("key 1 matches no key"));

@@ -199,9 +199,10 @@ fn mark_on_a_lost_disk_leads_to_a_replacement() {
     assert!(!testbed.path("electrode-0/bootstrap").exists());
 }
 
-/// Release 0.1.6 shipped a manifest with `auto_bootstrap = true`, and with a Redis listener without TLS.
+/// Release 0.1.6 shipped a manifest with `auto_bootstrap = true`, and with a Redis listener without TLS, which needs
+/// `protected = false`.
 #[test]
-fn manifest_of_the_last_release_still_works() {
+fn manifest_without_tls_works_unprotected() {
     require_root!();
     let mut testbed = Testbed::without_capabilities();
     testbed
@@ -209,7 +210,9 @@ fn manifest_of_the_last_release_still_works() {
         .retain(|arg| !["--resp-tls", "--resp-cert", "--resp-key"].iter().any(|tls| arg.starts_with(tls)));
     *testbed.args.last_mut().unwrap() = "0.0.0.0:6379";
     let config = manifest::cluster_toml().replace("auto_bootstrap = false", "auto_bootstrap = true");
-    testbed.configure(&config.replace("read_leases = false\n", ""));
+    testbed.configure(
+        &config.replace("read_leases = false\n", "").replace("protected = true", "protected = false"),
+    );
     testbed.set_dns_records(&[(0, 0), (1, 1), (2, 2)]);
     for count in ["1\n", "2\n"] {
         let pods = [0, 1, 2].map(|id| testbed.start(id, id));

@@ -24,17 +24,20 @@ fn start_without_keys(durability: &str) -> Hosts {
 }
 
 /// Sends one write, and returns whether it was acknowledged.
-fn try_write(key: usize) -> std::io::Result<bool> {
-    let (mut stream, mut reply) = (TcpStream::connect(REDIS)?, String::new());
+fn try_write(key: usize, passwords: &Path) -> std::io::Result<bool> {
+    let mut stream = TcpStream::connect(REDIS)?;
+    // A replica without passwords accepts any that comes with the user's name.
+    let password = std::fs::read_to_string(passwords).unwrap_or_default();
+    stream.write_all(&request(&[b"AUTH", b"default", password.trim_end().as_bytes()]))?;
     stream.write_all(&request(&[b"SET", key.to_string().as_bytes(), b"value"]))?;
-    BufReader::new(stream).read_line(&mut reply)?;
-    Ok(reply == "+OK\r\n")
+    Ok(BufReader::new(stream).lines().nth(1).transpose()?.is_some_and(|reply| reply == "+OK"))
 }
 
 /// Runs `procedure` while a client of the first host writes. Then restarts the whole group, and checks that it has every
 /// acknowledged write and that it ignores clients without a key.
 fn assert_protects_without_loss(mut hosts: Hosts, procedure: impl FnOnce(&mut Hosts)) {
     let netns = NetNs::open(&hosts.fabric.host(0).netns().path()).unwrap();
+    let passwords = hosts.dir(0).join("passwords");
     let (acknowledged, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
     let await_writes = || {
         let before = acknowledged.load(Ordering::SeqCst);
@@ -44,7 +47,8 @@ fn assert_protects_without_loss(mut hosts: Hosts, procedure: impl FnOnce(&mut Ho
         scope.spawn(|| {
             netns.enter_current_thread().unwrap();
             while !stop.load(Ordering::SeqCst) {
-                if try_write(acknowledged.load(Ordering::SeqCst)).is_ok_and(|is_acknowledged| is_acknowledged)
+                if try_write(acknowledged.load(Ordering::SeqCst), &passwords)
+                    .is_ok_and(|is_acknowledged| is_acknowledged)
                 {
                     acknowledged.fetch_add(1, Ordering::SeqCst);
                 }
@@ -61,16 +65,19 @@ fn assert_protects_without_loss(mut hosts: Hosts, procedure: impl FnOnce(&mut Ho
     (0..HOSTS).for_each(|host| drop(hosts.run_script(host, &format!("{START} --resp {REDIS}"))));
     hosts.await_group();
     let mut redis = netns.run(|| Redis::connect(REDIS.parse().unwrap())).unwrap();
+    assert!(redis.call(&["DBSIZE"]).starts_with("-NOAUTH"));
+    assert_eq!(redis.call(&["AUTH", std::fs::read_to_string(passwords).unwrap().trim_end()]), "+OK");
     for key in 0..acknowledged.into_inner() {
         assert_eq!(redis.call(&["EXISTS", &key.to_string()]), ":1", "write {key}");
     }
 
     let config = std::fs::read_to_string(hosts.dir(0).join("cluster.toml")).unwrap();
-    let keyless =
-        config.replace("client_key_file", "# client_key_file") + "[timeouts]\nrequest_timeout_ms = 300\n";
+    let keyless = config.replace("protected = true\n", "").replace("client_key_file", "protected = false #")
+        + "[timeouts]\nrequest_timeout_ms = 300\n";
     std::fs::write(hosts.dir(0).join("stranger.toml"), keyless).unwrap();
     let output = hosts.command(0, "paxos-demo client --config stranger.toml get 0").output().unwrap();
-    assert!(!output.status.success() && !stdout(&output).contains("value"), "{output:?}");
+    assert!(!output.status.success() && stderr(&output).contains("used no client key"), "{output:?}");
+    assert!(!stdout(&output).contains("value"), "{output:?}");
 }
 
 fn turn_on_keys(hosts: &mut Hosts) {

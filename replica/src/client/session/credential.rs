@@ -26,6 +26,7 @@ struct Protection {
 #[derive(Debug)]
 struct Source {
     path: PathBuf,
+    is_protected: bool,
     read_at: Instant,
     has_warned: bool,
     /// The key of the last read.
@@ -43,12 +44,13 @@ impl Protection {
         let Some(file) = self.file.as_mut().filter(|file| file.read_at.elapsed() >= RELOAD_INTERVAL) else {
             return;
         };
-        let loaded = KeyFile::load(&file.path).map(|loaded| loaded.keys().sends_with().clone());
+        let loaded = KeyFile::load_for_use(&file.path, file.is_protected)
+            .map(|loaded| loaded.keys().sends_with().clone());
         let has_warned = std::mem::replace(&mut file.has_warned, loaded.is_err());
         let last_key = std::mem::replace(&mut file.last_key, loaded.as_ref().ok().cloned());
         file.read_at = Instant::now();
         match loaded {
-            // A file that lacks only its last line, `encrypt = true`, is valid. So only a second read ends the encryption.
+            // Without `protected`, a file that lacks its last line, `encrypt = true`, is valid. So only a second read ends the encryption.
             Ok(key) if self.key.encrypts() && !key.encrypts() && last_key.as_ref() != Some(&key) => {}
             Ok(key) if key != self.key => *self = Self::new(&key, self.file.take()),
             Err(error) if !has_warned => tracing::warn!("{error}. The client keeps key {}", self.key.id()),
@@ -63,12 +65,12 @@ pub(super) struct Credential(Arc<OnceLock<Mutex<Protection>>>);
 
 impl Credential {
     /// Loads the key from a file, and follows that file from then on.
-    pub(crate) fn load(path: &Path) -> Result<Self, KeyFileError> {
-        let keys = KeyFile::load(path)?.keys();
+    pub(crate) fn load(path: &Path, is_protected: bool) -> Result<Self, KeyFileError> {
+        let keys = KeyFile::load_for_use(path, is_protected)?.keys();
         // The process may change its working directory.
         let path =
             std::path::absolute(path).map_err(|source| KeyFileError::Read { path: path.into(), source })?;
-        let file = Source { path, read_at: Instant::now(), has_warned: false, last_key: None };
+        let file = Source { path, is_protected, read_at: Instant::now(), has_warned: false, last_key: None };
         Ok(Self(Arc::new(Mutex::new(Protection::new(keys.sends_with(), Some(file))).into())))
     }
 
@@ -124,14 +126,18 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("clients.toml");
         apply(&path, Step::New, Some(true)).unwrap();
-        let (credential, whole) = (Credential::load(&path).unwrap(), std::fs::read_to_string(&path).unwrap());
+        let whole = std::fs::read_to_string(&path).unwrap();
+        let [protected, unprotected] =
+            [true, false].map(|is_protected| Credential::load(&path, is_protected).unwrap());
         let cut = whole.split("encrypt = true").next().unwrap();
         for (text, encrypts) in [(cut, true), (&whole, true), (cut, true), (cut, false)] {
             std::fs::write(&path, text).unwrap();
-            let mut protection = lock(credential.0.get().unwrap());
-            protection.file.as_mut().unwrap().read_at -= RELOAD_INTERVAL;
-            protection.follow_file();
-            assert_eq!(protection.cipher.is_some(), encrypts);
+            for (credential, encrypts) in [(&protected, true), (&unprotected, encrypts)] {
+                let mut protection = lock(credential.0.get().unwrap());
+                protection.file.as_mut().unwrap().read_at -= RELOAD_INTERVAL;
+                protection.follow_file();
+                assert_eq!(protection.cipher.is_some(), encrypts);
+            }
         }
     }
 }

@@ -13,7 +13,7 @@ use electrode::internal::wire::Origin;
 use electrode::types::{ReplicaSet, View};
 use zerocopy::IntoBytes;
 
-use super::addresses::Addresses;
+use super::addresses::{Addresses, leaves_loopback};
 use super::credential::Credential;
 use super::discovery::Sweeps;
 use super::flow::Paths;
@@ -104,9 +104,20 @@ impl Group {
     }
 
     /// Creates a group, and loads the client key if the configuration names one. The group follows later changes of that file.
+    ///
+    /// A protected client without a key stays on loopback, because members can ignore its requests only after they have crossed
+    /// the network. It refuses a configuration with another address, and does not follow a member to one.
     pub fn with_key_of(config: &crate::config::Group) -> Result<Self, KeyFileError> {
-        let key = config.client_key_file.as_deref().map(Credential::load).transpose()?;
-        Ok(Self { key: key.unwrap_or_default(), ..Self::new(config) })
+        let mut group = Self::new(config);
+        if let Some(path) = &config.client_key_file {
+            group.key = Credential::load(path, config.protected)?;
+        } else if config.protected {
+            if let Some(member) = config.replicas.iter().position(leaves_loopback) {
+                return Err(KeyFileError::NoClientKey { member, address: config.display_address(member) });
+            }
+            group.members.stay_on_loopback();
+        }
+        Ok(group)
     }
 
     /// Sets the client key for all clones.
@@ -374,6 +385,31 @@ impl Group {
         match self.parse(datagram)? {
             Packet::Reply(reply) => Some(reply),
             _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn protected_client_without_a_key_stays_on_loopback() {
+        let [local, remote, unresolved] =
+            ["127.0.0.1:1", "192.0.2.1:1", "0.0.0.0:1"].map(|address| address.parse().unwrap());
+        let mut config = crate::Group::new(1, vec![local, remote]);
+        let error = Group::with_key_of(&config).unwrap_err();
+        assert!(matches!(error, KeyFileError::NoClientKey { member: 1, .. }), "{error}");
+
+        // The second member's name resolves only after the client has started.
+        config.replicas[1] = unresolved;
+        for (is_protected, used) in [(true, unresolved), (false, remote)] {
+            config.protected = is_protected;
+            let group = Group::with_key_of(&config).unwrap();
+            group.clone().update_addresses(&[local, remote], &MemberAddresses::default());
+            assert_eq!(group.members(), [local, used]);
+            group.replace_cluster(&[remote, local]);
+            assert_eq!(group.members(), [used, local]);
         }
     }
 }

@@ -29,10 +29,10 @@ pub fn apply_step(path: &Path, step: Step) -> Result<KeyIds, KeyFileError> {
 }
 
 /// Like [`apply_step`], but `encrypt` says whether a new key encrypts. By default, the key of a new file does,
-/// and an added key does if the file's other key does.
+/// and an added key gets the `encrypt` line of the file's other key.
 pub fn apply(path: &Path, step: Step, encrypt: Option<bool>) -> Result<KeyFile, KeyFileError> {
     if step == Step::New {
-        let file = KeyFile { send: 1, keys: vec![new_key(1, &random_secret()?, encrypt.unwrap_or(true))] };
+        let file = KeyFile { send: 1, keys: vec![new_key(1, &random_secret()?, encrypt.or(Some(true)))] };
         return match save(path, &file, MEMBERS_HEADING, None) {
             Ok(()) => Ok(file),
             Err(KeyFileError::Write { source, path }) if source.kind() == ErrorKind::AlreadyExists => {
@@ -114,7 +114,7 @@ fn change(file: &mut KeyFile, step: Step, new_secret: &Secret, encrypt: Option<b
             file.keys.push(new_key(
                 file.keys[0].id().wrapping_add(1),
                 new_secret,
-                encrypt.unwrap_or(file.keys[0].encrypts()),
+                encrypt.or(file.keys[0].encryption_choice()),
             ));
         }
         Step::Send(id) | Step::Drop(id) if !has(id) => {
@@ -129,7 +129,7 @@ fn change(file: &mut KeyFile, step: Step, new_secret: &Secret, encrypt: Option<b
     Ok(())
 }
 
-fn random_secret() -> Result<Secret, KeyFileError> {
+pub(in crate::config) fn random_secret() -> Result<Secret, KeyFileError> {
     let mut secret = Zeroizing::new([0; SECRET_BYTES]);
     // All zeros is reserved for an unset key.
     while *secret == [0; SECRET_BYTES] {

@@ -27,8 +27,7 @@ struct Raw {
 struct RawKey {
     id: Spanned<u32>,
     secret: Spanned<Zeroizing<String>>,
-    #[serde(default)]
-    encrypt: bool,
+    encrypt: Option<bool>,
 }
 
 pub(super) fn parse(text: &str) -> Result<KeyFile, LineError> {
@@ -119,8 +118,8 @@ pub(super) fn write(file: &KeyFile, heading: &str) -> Zeroizing<String> {
             let _ = write!(text, "{byte:02x}");
         }
         text.push_str("\"\n");
-        if key.encrypts() {
-            text.push_str("encrypt = true\n");
+        if let Some(encrypts) = key.encryption_choice() {
+            let _ = writeln!(text, "encrypt = {encrypts}");
         }
     }
     text

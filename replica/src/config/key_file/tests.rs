@@ -215,3 +215,34 @@ fn no_command_mistakes_one_kind_of_key_file_for_the_other() {
         edit::write_client_keys(&other, &clients).unwrap();
     }
 }
+
+#[test]
+fn protected_group_refuses_a_key_without_its_encrypt_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = write(dir.path(), &(two_keys() + "encrypt = true\n"), 0o600);
+    let before = KeyFile::load_for_use(&path, false).unwrap();
+    let error = KeyFile::load_for_use(&path, true).unwrap_err().to_string();
+    assert!(error.contains("key 1 does not say") && error.contains("`encrypt = false`"), "{error}");
+
+    let chosen = two_keys().replace("id = 1\n", "id = 1\nencrypt = false\n") + "encrypt = true\n";
+    assert_eq!(KeyFile::load_for_use(&write(dir.path(), &chosen, 0o600), true).unwrap(), before);
+}
+
+#[test]
+fn edits_keep_the_encrypt_line_and_invent_none() {
+    for line in ["", "encrypt = false\n", "encrypt = true\n"] {
+        let dir = tempfile::tempdir().unwrap();
+        let text = format!("send = 1\n[[keys]]\nid = 1\nsecret = '{SECRET_1}'\n{line}");
+        let (members, clients) = (write(dir.path(), &text, 0o600), dir.path().join("clients.toml"));
+        for (step, keys) in [(Step::Add, 2), (Step::Send(2), 2), (Step::Drop(1), 1)] {
+            apply_step(&members, step).unwrap();
+            edit::write_client_keys(&members, &clients).unwrap();
+            for path in [&members, &clients] {
+                let text = std::fs::read_to_string(path).unwrap();
+                let lines: String =
+                    text.split_inclusive('\n').filter(|it| it.starts_with("encrypt")).collect();
+                assert_eq!(lines, line.repeat(keys), "{step:?}");
+            }
+        }
+    }
+}

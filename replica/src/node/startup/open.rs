@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,11 +57,10 @@ pub enum OpenError {
          and start it once as a replacement"
     )]
     NoDirectoryOnNetwork(String),
-    /// The log would be kept in memory, in a group beyond loopback.
+    /// The log would be kept in memory or in a container's own layer, in a group beyond loopback.
     #[error(
-        "{} is on {file_system}, which a reboot empties, but durability `{durability}` promises to keep the log: use a \
-         directory on a disk. To keep an existing group as it is, or for an experiment, set `protected = false` in cluster.toml",
-        dir.display()
+        "{} To keep an existing group as it is, or for an experiment, set `protected = false` in cluster.toml",
+        describe_volatile(dir, file_system, *durability)
     )]
     VolatileDirectory {
         /// The data directory.
@@ -129,6 +128,20 @@ impl OpenError {
     }
 }
 
+fn describe_volatile(dir: &Path, file_system: &str, durability: Durability) -> String {
+    let (dir, promise) = (dir.display(), format!("durability `{durability}` promises to keep the log"));
+    match file_system {
+        // A container gets a volume only by being created again, which deletes the directory. So the copy must come first.
+        "overlay" => format!(
+            "if {dir} holds data, first copy it out of the container, for example with `podman cp`. It is on an overlay file \
+             system, which is deleted with its container, but {promise}: mount a volume there, and put the copy into it."
+        ),
+        _ => format!(
+            "{dir} is on {file_system}, which a reboot empties, but {promise}: use a directory on a disk."
+        ),
+    }
+}
+
 const READ_CACHE_ENTRIES: u32 = 4096;
 const RESET_WARNING: &str =
     "the data directory was created for another ID or configuration, but was never used, so it was reset";
@@ -185,8 +198,7 @@ impl OpenOptions {
         let reads_at = self.group.follower_reads.then_some(self.id.into());
         let clients = session::Group::new(&self.group).reading_at(reads_at);
         // Clients get the key even if this member requires none, because others may require it already.
-        let source = |file| KeySource::new(Arc::clone(&self.environment), file).with_clients(clients.clone());
-        self.keys = self.group.key_file.clone().map(source);
+        self.keys = KeySource::of(&self.environment, &self.group, &clients);
         clients
     }
 
@@ -201,7 +213,7 @@ impl OpenOptions {
         }
         self.group.check_member(&*self.environment, self.data_dir.as_deref())?;
         let needs_key = self.group.client_key_file.is_some();
-        let key_file = self.keys.as_mut().map(|keys| keys.read_for_member(needs_key)).transpose()?;
+        let key_file = self.keys.as_mut().map(KeySource::read_for_member).transpose()?;
         let bound = self.group.bind_address(self.id).map_err(OpenError::listen(&self.group, self.id))?;
         let restore = match &self.backup {
             Some(_) if self.if_empty == IfEmpty::Lost => return Err(BackupError::Replacement.into()),

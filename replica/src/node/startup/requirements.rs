@@ -33,9 +33,13 @@ impl Group {
         self.check_file_system(&*environment::system(), dir)
     }
 
-    fn check_file_system(&self, environment: &dyn Environment, dir: &Path) -> Result<(), OpenError> {
+    pub(super) fn check_file_system(
+        &self,
+        environment: &dyn Environment,
+        dir: &Path,
+    ) -> Result<(), OpenError> {
         let must_last = self.protected && self.durability != Durability::Memory && self.exposure().is_some();
-        match environment.memory_file_system(dir).filter(|_| must_last) {
+        match environment.volatile_file_system(dir).filter(|_| must_last) {
             Some(file_system) => Err(OpenError::VolatileDirectory {
                 dir: dir.into(),
                 file_system,
