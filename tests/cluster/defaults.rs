@@ -114,7 +114,9 @@ fn client_sends_nothing_in_clear_text_by_omission() {
     let config = fs::read_to_string(dir.path().join("cluster.toml")).unwrap();
     let client = |config: &str, line: &str| {
         fs::write(dir.path().join("cluster.toml"), config).unwrap();
-        fabric.host(1).netns().command(program()).args(line.split(' ')).current_dir(&dir).output().unwrap()
+        let mut command = fabric.host(1).netns().command(program());
+        command.args(line.split(' ')).current_dir(&dir);
+        command
     };
     let keyless: String = config.split_inclusive('\n').filter(|line| !line.contains("key_file")).collect();
     for (config, cause) in [
@@ -124,14 +126,13 @@ fn client_sends_nothing_in_clear_text_by_omission() {
         for line in
             ["client put key refused", "client get refused", "client status", "backup file", "member list"]
         {
-            assert_exit(&client(&config, line), 1, cause);
+            assert_exit(&client(&config, line).output().unwrap(), 1, cause);
         }
     }
     // The first datagram to arrive is that of a client that was told to send it.
-    client(
-        &keyless.replace("protected = true", "protected = false"),
-        "client --timeout-ms 200 put key allowed",
-    );
+    let mut allowed =
+        client(&keyless.replace("protected = true", "protected = false"), "client put key allowed");
+    let _allowed = KillOnDrop(allowed.spawn().unwrap());
     let mut datagram = [0; 2000];
     member.set_read_timeout(Some(TIMEOUT)).unwrap();
     let length = member.recv(&mut datagram).unwrap();

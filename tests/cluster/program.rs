@@ -104,12 +104,14 @@ fn exit_codes_distinguish_usage_errors_from_failures() {
 
 #[test]
 fn client_prints_results_and_errors() {
-    let mut cluster = start(loopback(3));
+    let mut cluster = start(with_long_timeouts(loopback(3)));
     let config = cluster.config_path();
     let config = config.to_str().unwrap();
-    let client = |arguments: &[&str]| {
-        run(&[&["client", "--config", config, "--timeout-ms", "500"], arguments].concat())
+    let client_within = |timeout_ms, arguments: &[&str]| {
+        run(&[&["client", "--config", config, "--timeout-ms", timeout_ms], arguments].concat())
     };
+    // Only requests that must fail get a short timeout.
+    let client = |arguments: &[&str]| client_within("60000", arguments);
     let missing = client(&["get", "k"]);
     assert_eq!((stdout(&missing).as_str(), missing.status.code()), ("(nil)\n", Some(3)));
     assert_eq!(stdout(&client(&["put", "k", "v w"])), "OK\n");
@@ -129,12 +131,12 @@ fn client_prints_results_and_errors() {
     assert_eq!(stderr(&output), "3 of 3, serving, no fast path\n");
     assert!(stdout(&output).contains("Leader in view 0"));
     (0..3).for_each(|id| cluster.kill(id).unwrap());
-    let output = client(&["put", "k", "w"]);
+    let output = client_within("500", &["put", "k", "w"]);
     assert_exit(&output, 1, "may or may not have been applied");
-    let output = client(&["get", "k"]);
+    let output = client_within("500", &["get", "k"]);
     assert_exit(&output, 1, "nothing was applied");
     let since = Instant::now();
-    let timed_out = run(&["client", "--config", config, "status", "--timeout-ms", "2500"]);
+    let timed_out = client_within("2500", &["status"]);
     assert_eq!(timed_out.status.code(), Some(1));
     assert!(since.elapsed() >= Duration::from_millis(2500), "{:?}", since.elapsed());
 }
