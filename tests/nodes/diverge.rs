@@ -25,6 +25,8 @@ impl App for Counter {
     type Query = ();
     /// The op and a counter value.
     type Answer = (u64, u64);
+    /// The states stay equal, so a comparison would end the alarm while the test looks at it.
+    const CHECKS_STATE: bool = false;
 
     fn apply(&mut self, command: Command, at: At) -> (u64, u64) {
         self.0 += 1;

@@ -375,6 +375,9 @@ impl Membership {
                 }
                 _ => {}
             })?;
+            if let Some((check, (_, text))) = probe.check.as_mut().zip(status.as_ref()) {
+                check.on_progress(text);
+            }
             let objection = leader.and_then(|leader| probe.objection_of(leader));
             match status {
                 Some((ChangeStatus::Done, _)) => return Ok(Change::Done),

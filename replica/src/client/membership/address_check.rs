@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 
 use electrode::types::ReplicaId;
 
-use crate::core::ChangeRejection;
+use crate::core::{ChangeRejection, WaitReason};
 use crate::wire::message::MemberList;
 use crate::wire::recovery::Step;
 
@@ -26,7 +26,7 @@ pub(super) struct AddressCheck {
     objections: BTreeMap<ReplicaId, Option<String>>,
     /// Set if the member to add turns out to run elsewhere.
     running: Option<String>,
-    /// Whether the change may be under way. It is then too late to refuse a running member, for which the leader waits.
+    /// Whether the leader may have logged the change. It is then too late to refuse a running member.
     was_requested: bool,
 }
 
@@ -51,7 +51,7 @@ impl AddressCheck {
                 (member.index() >= members.len()).then(|| ChangeRejection::Unknown(member).to_string())
             }
             Intent::Add => {
-                if is_elsewhere && list.from == member && !self.was_requested {
+                if is_elsewhere && list.from == member {
                     self.running = Some(taken("running"));
                 }
                 (is_elsewhere && list.voters.contains(member)).then(|| taken("a voter"))
@@ -60,13 +60,19 @@ impl AddressCheck {
         self.objections.insert(list.from, objection);
     }
 
+    /// Handles the leader's progress. A leader that waits for the member to stop has logged nothing.
+    pub(super) fn on_progress(&mut self, text: &str) {
+        self.was_requested &= text != WaitReason::Stop(self.member).to_string();
+    }
+
     pub(super) fn objection_of(&self, member: ReplicaId) -> Option<String> {
-        self.objections.get(&member)?.clone().or_else(|| self.running.clone())
+        self.objections.get(&member)?.clone().or_else(|| self.running.clone().filter(|_| !self.was_requested))
     }
 
     /// Returns what to send to `recipient` in place of `step`, once its list is known.
     pub(super) fn step_for(&mut self, recipient: ReplicaId, step: Step) -> Option<Step> {
-        if self.objections.get(&recipient)?.is_some() || self.running.is_some() {
+        self.objections.get(&recipient)?;
+        if self.objection_of(recipient).is_some() {
             return Some(Step::Move { member: self.member, to: self.to, dry_run: true });
         }
         self.was_requested = true;
@@ -79,6 +85,22 @@ mod tests {
     use electrode::types::ReplicaSet;
 
     use super::*;
+
+    #[test]
+    fn running_learner_is_refused_although_its_list_arrives_late() {
+        let [old, new] = ["10.0.0.2:1", "10.0.0.9:1"].map(|text| text.parse().unwrap());
+        let (member, leader, packed) = (ReplicaId(1), ReplicaId(0), &MemberList::pack(&[old, old]));
+        let list = |from| MemberList { nonce: 0, from, applied: 1, voters: ReplicaSet::all(1), packed };
+        let (mut check, step) =
+            (AddressCheck::new(Intent::Add, member, new), Step::Move { member, to: new, dry_run: false });
+        check.on_member_list(&list(leader));
+        assert_eq!(check.step_for(leader, step), Some(step));
+        check.on_member_list(&list(member));
+        check.on_progress(&WaitReason::Commit.to_string());
+        assert_eq!(check.objection_of(leader), None, "the change may be in the log");
+        check.on_progress(&WaitReason::Stop(member).to_string());
+        assert!(check.objection_of(leader).is_some_and(|text| text.contains("is running")));
+    }
 
     /// A follower's cluster.toml may already have the new address, and the leader may withhold the old one (M12).
     #[test]
