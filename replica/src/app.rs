@@ -147,6 +147,10 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// Members always compare their ops and the responses to writes, several times per second. They compare a hash
     /// of the state at most once per second by default, and only if they have the same [`Self::VERSION`].
     ///
+    /// If either differs, the member raises an alarm. If both do, its state is *known to differ*: it neither leads nor
+    /// serves reads until it has repaired its state from the leader's snapshot. The same holds if its replay of the log
+    /// differs from its state before a restart. Without this check, nothing is known to differ.
+    ///
     /// The hash covers whatever `Serialize` writes. It ignores the order of maps and sets, so a `HashMap` in the
     /// state is fine. The order of a list counts, except inside a set, and inside a type that serde renames,
     /// flattens or converts.
@@ -160,6 +164,8 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// While releases are mixed, three harmless changes can raise the alarm too: a changed response to a write, a
     /// renamed type, and a new state field whose default is not zero or empty. If the alarm follows a restart, as
     /// in an upgrade, the members repeat the comparison without the usual pause.
+    ///
+    /// Each of these cases affects only the responses or only the hash. If one release changes both, raise [`Self::VERSION`].
     const CHECKS_STATE: bool = true;
 
     /// Applies a committed command. `at` holds its op number and cluster time. Every member applies the same

@@ -31,7 +31,8 @@ pub(crate) const STACK_BYTES: usize = 8 << 20;
 /// **Be deterministic, and have no side effects.** Every member applies every command in the same order, and
 /// replays commands after a restart. The response and the next state must depend only on the state, the
 /// command and [`At`], not on clocks, files, random numbers or `HashMap` order. Members compare their
-/// responses and [`Stats::digest`], and warn with the first op at which they diverge.
+/// responses and [`Stats::digest`], and warn with the first op at which they diverge. If both differ at the same version
+/// of the [`Image`], the member neither leads nor serves reads until it has repaired its state from the leader's.
 ///
 /// **Slow calls delay requests, but not the protocol.** [`Self::apply`], [`Self::read`] and [`Self::image`] run one at
 /// a time, and heartbeats, acknowledgements and elections go on meanwhile. A leader steps down if one call takes
@@ -125,6 +126,13 @@ pub trait StateMachine: Any + Send {
     /// keeps no running [`Stats::digest`]. Once this returns `None`, the node does not call it again.
     fn state_digest(&self) -> Option<StateDigest> {
         None
+    }
+
+    /// Returns whether a differing [`Stats::digest`] proves that two states differ, in any two releases. For services
+    /// that are released together with this crate.
+    #[doc(hidden)]
+    fn is_digest_conclusive(&self) -> bool {
+        false
     }
 
     /// Takes a snapshot of the current state, which another thread encodes.

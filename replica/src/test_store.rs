@@ -200,6 +200,11 @@ impl StateMachine for Store {
         !matches!(Command::parse(command), Some(Command::Del { .. }))
     }
 
+    fn state_digest(&self) -> Option<crate::StateDigest> {
+        let pairs = self.0.clone();
+        Some(crate::StateDigest::new(0, move |hasher| hasher.add(&pairs)))
+    }
+
     fn stats(&self) -> Stats {
         let bytes = self.0.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
         Stats { bytes: Some(bytes), items: Some(self.0.len() as u64), digest: 0 }

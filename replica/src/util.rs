@@ -48,3 +48,6 @@ impl<F: FnMut(&[u8]) -> io::Result<()>> Write for ChunkWriter<F> {
         Ok(())
     }
 }
+
+/// The suffix of the files and directories that the first repair of a member's state has kept (H3).
+pub(crate) const REPLACED: &str = ".replaced";

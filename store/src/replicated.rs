@@ -177,6 +177,10 @@ impl StateMachine for KvStore {
         Command::parse(command).is_ok() || ScriptCommand::parse(command).is_ok()
     }
 
+    fn is_digest_conclusive(&self) -> bool {
+        true
+    }
+
     fn stats(&self) -> Stats {
         Stats {
             bytes: Some(self.memory_bytes()),

@@ -162,6 +162,7 @@ fn removed_member_gets_no_traffic(backend: BackendChoice) {
     let (operator, mut client) = (Operator::new(&cluster), cluster.client().unwrap());
     client.put(b"key", b"before").unwrap();
     operator.run(&["upgrade"]);
+    assert_eq!(operator.run(&["accept-state", "1"]), "Replica 1 may lead.\n");
     operator.run(&["forget", "3", "--dry-run"]);
     assert_eq!(operator.voters(), [0, 1, 2, 3]);
     assert_eq!(operator.run(&["forget", "3"]), "Replica 3 is removed for good.\n");

@@ -4,6 +4,7 @@ mod admin;
 mod application_faults;
 mod backup;
 mod calls;
+mod differing_state;
 mod diverge;
 mod encryption;
 mod exact_values;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use electrode_replica::{
     At, Backup, BackupSource, Batch, Builder, DiskStateMachine, Durability, Group, Image, MachineError,
-    OnDisk, OpenError, RawNode,
+    OnDisk, OpenError, RawNode, StateDigest,
 };
 
 use super::{TestGroup, WAIT_LIMIT, eventually};
@@ -99,6 +99,35 @@ fn check_restarts(durability: Durability) {
     assert!(refusal().contains("although they were synced"), "{}", refusal());
     fs::remove_dir_all(dir).unwrap();
     assert!(refusal().contains("is missing"), "{}", refusal());
+}
+
+#[test]
+fn first_repair_keeps_the_directory_that_it_replaces() {
+    let testbed = TestGroup::new(3, Durability::Disk);
+    let mut nodes = testbed.start_on_disk(true);
+    for (count, wrong) in [(1, 41), (3, 43)] {
+        assert_eq!(add(&nodes[0]), count);
+        wait_for_count(&nodes[2], count);
+        nodes.pop().unwrap().stop().wait().unwrap();
+        let in_use = fs::read_dir(testbed.path(2)).unwrap().map(|entry| entry.unwrap().path());
+        for file in in_use.filter(|dir| dir.extension().is_none()).map(|dir| dir.join("current")) {
+            let Ok(text) = fs::read_to_string(&file) else { continue };
+            fs::write(file, text.replace(&format!("\"count\":{count}"), &format!("\"count\":{wrong}")))
+                .unwrap();
+        }
+        nodes.push(testbed.on_disk(2).start().unwrap());
+        eventually(|| nodes[2].read_local(b"get".into()).wait());
+        super::elect(&nodes, 0);
+        assert_eq!(add(&nodes[0]), count + 1);
+        nodes[2]
+            .wait_until(move |machine: &FileCounter| (machine.count() == count + 1).then_some(()))
+            .wait()
+            .unwrap();
+    }
+    let kept = testbed.path(2).join("state-0000000000000000.replaced");
+    assert_eq!(FileCounter::open(&kept).unwrap().count(), 42);
+    nodes.pop().unwrap().stop().wait().unwrap();
+    wait_for_count(&testbed.on_disk(2).start().unwrap(), 4);
 }
 
 #[test]

@@ -310,6 +310,8 @@ fn a_new_command_field_needs_all_members_once_it_is_used() {
     assert!(cluster.stop_cause(0).contains("times"));
     cluster.start::<Safe>(0, false);
     cluster.add();
+    // Without the snapshot of a planned stop, the old release meets the command.
+    cluster.nodes[2].admin().abort();
     cluster.start::<Old>(2, false);
     assert!(cluster.stop_cause(2).contains("times"), "a rollback stops too");
 }

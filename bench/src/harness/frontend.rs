@@ -236,6 +236,7 @@ impl StoreFrontend {
         let Progress { view, leader, first, last, commit } = self.progress;
         Status {
             diverged: None,
+            state_differs: false,
             id: self.me,
             view: View(view),
             last_normal_view: View(view),

@@ -111,8 +111,8 @@ pub enum Reason {
     /// This node or client has stopped.
     #[error("the node or client has stopped: {0}")]
     Stopped(String),
-    /// A local read reached a member that restarted and has not caught up yet.
-    #[error("this member has not loaded its state yet: retry once it has rejoined a quorum")]
+    /// A local read reached a member that restarted and has not caught up yet, or whose state is known to differ.
+    #[error("this member has not loaded its state yet, or must repair it: retry once it is ready")]
     NotLoaded,
     /// The write was [fenced](crate::Writer::in_view) by a view that has ended.
     #[error("the view that the write was restricted to has ended")]

@@ -334,6 +334,19 @@ impl Membership {
         Ok(find_leader()?.1)
     }
 
+    /// Lets the voter `member` lead although its state is known to differ. Use this if no voter may lead. **Its state
+    /// then replaces that of the members that differ from it**, so acknowledged results can change. If the member's state
+    /// is not known to differ, nothing changes.
+    ///
+    /// # Errors
+    /// [`MembershipError::Refused`] if the member does not respond, is a learner, or has a leader from which it repairs itself.
+    pub fn accept_state(&mut self, member: usize) -> Result<Change, MembershipError> {
+        if !self.list()?.get(member).is_some_and(|member| member.answers) {
+            return Err(MembershipError::Refused(format!("replica {member} does not respond")));
+        }
+        self.request(Step::AcceptState { member: id(member)?, dry_run: self.dry_run })
+    }
+
     fn set_voter(&mut self, member: usize, votes: bool) -> Result<Change, MembershipError> {
         self.request(Step::Vote { member: id(member)?, votes, dry_run: self.dry_run })
     }

@@ -287,6 +287,7 @@ impl<M: StateMachine> Replica<M> {
             state.is_leader()
                 && only.is_none_or(|only| only == state.leader_of(*view))
                 && state.voters().has(state.leader_of(*view))
+                && !self.peers[state.leader_of(*view)].state_differs(ctx)
                 && activity.progress.holds(state.commit())
                 && ctx.is_within(activity.heard_at, ctx.config.step_down_ns)
         });

@@ -48,6 +48,8 @@ pub(crate) struct Context {
     pub has_lost_some: std::sync::Arc<std::sync::atomic::AtomicBool>,
     /// The name of this member's application, if it has one (M18).
     pub application: Option<String>,
+    /// Whether a differing hash proves that two states differ, whatever their responses (H1).
+    pub hash_suffices: bool,
     /// The latest failure of the state machine that the driver has not reported.
     pub failure: Option<String>,
     pub counters: Counters,
@@ -71,6 +73,7 @@ impl Context {
             uses_lease: config.lease_grant_ns > 0,
             has_lost_some: Default::default(),
             application: None,
+            hash_suffices: false,
             config,
             now,
             removed,

@@ -206,7 +206,7 @@ pub enum ReplicaEvent {
     },
     /// This replica declines to lead a view.
     #[error(
-        "does not lead view {view}, because its state machine is failing, or far behind that of replica {member}"
+        "leaves view {view} to replica {member}, because its own state machine is failing, far behind, differing or stopping"
     )]
     Declines {
         /// The view.
@@ -217,7 +217,7 @@ pub enum ReplicaEvent {
     /// The digest of this replica's whole state differs from the leader's.
     #[error(
         "this replica diverged from its leader, replica {leader}: their states differ after op {op}. `apply` is not \
-         deterministic, their application versions behave differently, or files were changed. If this persists, replace the members whose state is wrong"
+         deterministic, their application versions behave differently, or files were changed"
     )]
     StateDiffers {
         /// The leader.
@@ -225,6 +225,55 @@ pub enum ReplicaEvent {
         /// The op after which the states were compared.
         op: OpNumber,
     },
+    /// This replica's state is known to differ from its leader's, or from that of a majority (H1).
+    #[error(
+        "this replica's state is known to differ from that of replica {member} after op {op}. It neither leads nor serves \
+         reads until it has repaired its state from the leader's. Make `apply` deterministic, and equal in all releases"
+    )]
+    KnownToDiffer {
+        /// The leader, or a member of that majority.
+        member: ReplicaId,
+        /// The op after which the states were compared.
+        op: OpNumber,
+    },
+    /// The replay of the log is known to differ from the state before the restart (H2).
+    #[error(
+        "the replay of this replica's log has changed its state and its responses up to op {op}: this release of the application \
+         behaves differently, or `apply` is not deterministic. The replica neither leads nor serves reads until it has \
+         repaired its state from a leader's. Its log is unchanged, so the previous release can still replay it"
+    )]
+    ReplayDiffers {
+        /// The op after which the states were compared.
+        op: OpNumber,
+    },
+    /// This replica's state was known to differ before its restart.
+    #[error(
+        "this replica's state has been known to differ since op {op}. It neither leads nor serves reads until it has repaired \
+         its state from a leader's"
+    )]
+    StillDiffers {
+        /// The op after which the states were compared.
+        op: OpNumber,
+    },
+    /// This replica starts to fetch the snapshot that replaces its differing state (H3).
+    #[error("is repairing its state from a snapshot of replica {leader}")]
+    Repairs {
+        /// The leader.
+        leader: ReplicaId,
+    },
+    /// The elections fail, and this replica may not lead.
+    #[error(
+        "no voter has become the leader, and this one may not, because its state is known to differ. Start the missing \
+         voters, or go back to the previous release of the application. Otherwise choose one voter, such as replica {me}, and \
+         accept its state, which then replaces that of the others"
+    )]
+    AwaitsAcceptance {
+        /// This replica.
+        me: ReplicaId,
+    },
+    /// The operator has let this replica lead although its state was known to differ.
+    #[error("the operator has accepted this replica's state, so it may lead again")]
+    StateAccepted,
     /// A reported divergence has ended.
     #[error("this replica agrees with its group again")]
     Converged,
@@ -307,6 +356,19 @@ impl EventFields {
 }
 
 impl ReplicaEvent {
+    /// Whether the event is a warning about a differing state, which must reach the operator even if nothing takes the log.
+    pub(crate) fn is_alarm(&self) -> bool {
+        matches!(
+            self,
+            Self::StateDiffers { .. }
+                | Self::KnownToDiffer { .. }
+                | Self::ReplayDiffers { .. }
+                | Self::StillDiffers { .. }
+                | Self::AwaitsAcceptance { .. }
+                | Self::StateAccepted
+        )
+    }
+
     /// Whether service or data is affected, so that the event is logged as a warning.
     pub(crate) fn is_warning(&self) -> bool {
         matches!(
@@ -320,12 +382,11 @@ impl ReplicaEvent {
                 | Self::RecoversGroup { .. }
                 | Self::Outdated { .. }
                 | Self::UsesOldHandshake { .. }
-                | Self::StateDiffers { .. }
                 | Self::SlowRestore { .. }
                 | Self::TransferRestarts
                 | Self::SlowCall { .. }
                 | Self::HungCall { .. }
-        )
+        ) || self.is_alarm()
     }
 
     /// Returns the structured fields to log with this event.
@@ -343,9 +404,15 @@ impl ReplicaEvent {
             | Self::AwaitsCommitted { op: last_op } => op = Some(last_op),
             Self::Applying { applied, .. } => op = Some(applied),
             Self::Declines { view: own, member: next } => (view, member) = (Some(own), Some(next)),
-            Self::StateDiffers { leader, op: at } => (member, op) = (Some(leader), Some(at)),
+            Self::StateDiffers { leader: other, op: at } | Self::KnownToDiffer { member: other, op: at } => {
+                (member, op) = (Some(other), Some(at))
+            }
+            Self::ReplayDiffers { op: at } | Self::StillDiffers { op: at } => op = Some(at),
+            Self::Repairs { leader } => member = Some(leader),
             Self::Fetches { .. }
             | Self::Converged
+            | Self::AwaitsAcceptance { .. }
+            | Self::StateAccepted
             | Self::SlowRestore { .. }
             | Self::TransferRestarts
             | Self::Restoring { .. }

@@ -179,6 +179,7 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::AskFingerprint { op } => self.on_fingerprint_request(from, op),
             PeerMessage::CheckState { op } if from_leader => _ = self.begin_state_check(op),
             PeerMessage::StateReport(report) => self.on_state_report(from, report),
+            PeerMessage::StateDiffers { needs } => self.on_peer_differs(from, needs),
             // Address gossip: a checksum of all member addresses, and one member's address.
             PeerMessage::AddressDigest { sum: checksum } => Membership::on_gossip(ctx, state, from, checksum),
             PeerMessage::Address(address) if state.learn_addresses(ctx, [&address]) => self.drop_removed(),
@@ -265,6 +266,10 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn on_get_snapshot(&mut self, from: ReplicaId, request: (OpNumber, u64, Option<u64>)) {
+        if !self.state.may_pass_on_state() {
+            return self.ctx.ignore();
+        }
+        self.state_check.forget_report(from);
         self.donor.on_get_snapshot(
             &mut self.ctx,
             &self.state,

@@ -68,6 +68,9 @@ pub struct ReplicaMeta {
     /// The commit history as it was stored when the replica started.
     #[serde(skip)]
     pub(crate) history: Box<History>,
+    /// The state record as it was stored when the replica started.
+    #[serde(skip)]
+    pub(crate) state_record: Box<super::StateRecord>,
 }
 
 impl ReplicaMeta {

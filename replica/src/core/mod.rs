@@ -55,6 +55,7 @@ mod roles;
 mod sessions;
 mod start;
 mod state;
+mod state_record;
 #[cfg(test)]
 pub(crate) mod tests;
 mod time;
@@ -77,6 +78,7 @@ pub(crate) use meta::{ReplicaMeta, is_replacement};
 pub(crate) use normal::LogClaim;
 pub(crate) use read::CacheFill;
 pub use start::{StartError, StoredState};
+pub(crate) use state_record::StateRecord;
 
 use crate::machine::StateMachine;
 use context::{Context, NEVER};
@@ -127,6 +129,7 @@ pub struct Replica<M> {
     latencies: stages::Stages,
     divergence: normal::Divergence,
     state_check: normal::StateCheck,
+    repair: normal::Repair,
     /// The number of consecutive snapshots that could not be restored.
     bad_snapshots: u32,
 }
@@ -195,7 +198,7 @@ impl<M: StateMachine> Replica<M> {
         let role = self.ctx.awaits_peers_until.unwrap_or(role);
         let any_role =
             self.handshake.deadline().min(self.donor.deadline()).min(self.membership.deadline(&self.state));
-        let machine = self.backlog.deadline();
+        let machine = self.backlog.deadline().min(self.repair_deadline());
         Some(
             role.min(any_role).min(machine).min(self.syncs.deadline(&self.ctx)).min(self.features_deadline()),
         )
@@ -214,6 +217,8 @@ impl<M: StateMachine> Replica<M> {
         self.features_tick();
         self.try_finish_bootstrap();
         self.poll_restore();
+        self.poll_replay_check();
+        self.repair_tick();
         let Self { ctx, state, peers, .. } = self;
         self.backlog.tick(ctx, state, peers, self.executor.current_call());
         self.donor.tick(ctx, state, peers);

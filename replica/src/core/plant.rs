@@ -161,6 +161,12 @@ plants! {
     P35, OtherApplicationAdmitted, "M18", "unit test only: a member admits a peer that runs another application";
     P36, FetchesLogThatDoesNotFit, "D28", "unit test only: a member fetches the missed log although only a snapshot would fit";
     P37, KernelWithoutLogReportsTail, "L16", "a kernel without a log responds to a follower's quorum read";
+    G1, DifferingMemberLeads, "H1", "with --operator: a member whose state is known to differ leads";
+    G2, DifferingMemberServesReads, "H1", "unit test only: a follower whose state is known to differ serves reads";
+    G3, LeaderYieldsToOneMember, "H1", "unit test only: a leader yields to members that are no majority";
+    G4, StopStoresNoSnapshot, "H2", "with --operator: a planned stop stores no snapshot";
+    G5, ReplayNotCompared, "H2", "with --operator: a replay is not compared with the earlier state";
+    G6, RepairDropsLoggedOps, "H3", "unit test only: a repair drops the ops after its snapshot";
     S8, RecoveryProvesStart, "D6", "scenario only: a replacement's request for recovery ends a new group's wait for its voters";
 }
 
@@ -208,24 +214,23 @@ impl FromStr for PlantedBug {
 
 /// A set of planted bugs. Empty except in tests and `simulate --plant`.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct PlantedBugs(u128);
-
-const _: () = assert!(PlantedBug::ALL.len() <= 128);
+pub struct PlantedBugs([u64; PlantedBug::ALL.len().div_ceil(64)]);
 
 impl PlantedBugs {
     /// The empty set.
-    pub const NONE: Self = Self(0);
+    pub const NONE: Self = Self([0; _]);
 
     /// Returns the set with one bug added.
     #[must_use]
-    pub const fn with(self, bug: PlantedBug) -> Self {
-        Self(self.0 | 1 << bug as u8)
+    pub const fn with(mut self, bug: PlantedBug) -> Self {
+        self.0[bug as usize / 64] |= 1 << (bug as u8 % 64);
+        self
     }
 
     /// Whether this bug is planted. Always `false` outside tests, unless feature `simulation` is enabled.
     /// `paxos-demo` enables it, but plants bugs only in its simulator.
     pub const fn has(self, bug: PlantedBug) -> bool {
-        cfg!(any(test, feature = "simulation")) && self.0 >> (bug as u8) & 1 == 1
+        cfg!(any(test, feature = "simulation")) && self.0[bug as usize / 64] >> (bug as u8 % 64) & 1 == 1
     }
 }
 
@@ -246,7 +251,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 124);
+        assert_eq!(PlantedBug::ALL.len(), 130);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

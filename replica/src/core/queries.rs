@@ -151,6 +151,18 @@ impl<M: StateMachine> Replica<M> {
         self.state.is_loaded()
     }
 
+    pub(crate) fn state_record(&self) -> super::StateRecord {
+        self.state.record()
+    }
+
+    /// Returns why the application's state may not be used.
+    pub(crate) fn state_fault(&self) -> Option<&'static str> {
+        match self.state.differs_at() {
+            Some(_) => Some("its state is known to differ"),
+            None => self.state.awaited_state().map(|_| "its replay of the log is not checked yet"),
+        }
+    }
+
     /// The current voters.
     pub fn voters(&self) -> Voters {
         self.state.voters()
@@ -243,8 +255,8 @@ impl<M: StateMachine> Replica<M> {
         self.download()?.status()
     }
 
-    fn download(&self) -> Option<&Download> {
-        self.follower.download().or_else(|| self.fetch.as_ref()?.download())
+    pub(super) fn download(&self) -> Option<&Download> {
+        self.follower.download().or(self.repair.download.as_ref()).or_else(|| self.fetch.as_ref()?.download())
     }
 
     pub(crate) fn snapshot_receivers(&self) -> impl Iterator<Item = (ReplicaId, OpNumber)> {
@@ -288,7 +300,8 @@ impl<M: StateMachine> Replica<M> {
             state_bytes_max: self.state_bytes_max(),
             refused_writes: self.quota.refused_writes,
             client_sessions: summary.client_sessions,
-            diverged: self.divergence.since(),
+            diverged: self.divergence.since().or(self.state.differs_at()),
+            state_differs: self.state.differs_at().is_some(),
             transfer: self.transfer(),
             counters: self.ctx.counters,
         }

@@ -39,6 +39,10 @@ pub(crate) enum Intent {
     CatchUp {
         snapshot: IncomingSnapshot,
     },
+    /// Replace the state of a follower that is known to differ (H3).
+    Repair {
+        snapshot: IncomingSnapshot,
+    },
     /// Stop following the current view until the log has space again (D28).
     AwaitSpace,
     /// Recover from a rollback, in this view or a later one (D7).
@@ -54,7 +58,7 @@ impl Intent {
         match self {
             Self::Recover { view } => (true, *view),
             Self::ChangeView { view, .. } | Self::EnterView { view, .. } => (false, *view),
-            Self::CatchUp { .. } | Self::AwaitSpace => (false, View(0)),
+            Self::CatchUp { .. } | Self::Repair { .. } | Self::AwaitSpace => (false, View(0)),
         }
     }
 }
@@ -73,6 +77,7 @@ impl<M: StateMachine> Replica<M> {
         self.time.reset();
         self.syncs.reset();
         self.membership.reset(ctx.now);
+        self.cancel_repair();
         self.update_batch_limit();
     }
 
@@ -153,6 +158,7 @@ impl<M: StateMachine> Replica<M> {
             }
             Intent::EnterView { view, start } => self.join_view(view, start),
             Intent::CatchUp { snapshot } => self.catch_up(snapshot),
+            Intent::Repair { snapshot } => self.install_repair(snapshot),
             // As after a restart, the member has no vote in a view that it has already joined.
             Intent::AwaitSpace => self.await_view(false),
             Intent::Recover { view } => {
@@ -289,8 +295,16 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(super) fn replace_service(&mut self, op: OpNumber, service: Service<M>) {
-        (self.divergence, self.bad_snapshots) = Default::default();
         self.state.restore(op);
+        self.adopt_service(service);
+    }
+
+    /// Continues with `service`, which is the state after the applied op.
+    pub(super) fn adopt_service(&mut self, service: Service<M>) {
+        self.bad_snapshots = 0;
+        self.state.set_agreed(None);
+        self.state_check.abandon_round();
+        self.divergence.on_state_replaced(&mut self.ctx);
         self.executor.replace(&self.state, service);
         self.adopt_membership();
     }

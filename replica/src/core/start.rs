@@ -139,6 +139,7 @@ impl<M: StateMachine> Replica<M> {
         ctx.stored_batches = batches;
         let machine = factory.make();
         ctx.application = crate::machine_id::name_of(&machine.machine_id());
+        ctx.hash_suffices = machine.is_digest_conclusive();
         let restorer = Restorer::new(factory, &machine);
         let service = Service::of(machine, ctx.config.client_sessions_max);
         let mut replica = Self {
@@ -174,6 +175,7 @@ impl<M: StateMachine> Replica<M> {
             leadership_transfer: None,
             divergence: Default::default(),
             state_check: Default::default(),
+            repair: Default::default(),
             bad_snapshots: 0,
             restorer,
             state,
@@ -216,6 +218,7 @@ impl<M: StateMachine> Replica<M> {
                 .filter(|entry| entry.last > covered)
                 .try_for_each(|entry| self.state.append(entry))?;
             self.on_log_stored();
+            self.resume_state_record();
         }
         if self.state.is_own_view() && self.ctx.planted(PlantedBug::RestartedLeaderResumesView) {
             self.open_gate();

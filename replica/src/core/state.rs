@@ -12,10 +12,12 @@ use super::context::Context;
 use super::log::{Log, LogEntry, NotContiguous};
 use super::meta::ReplicaMeta;
 use super::plant::{PlantedBug, PlantedBugs};
+use super::state_record::StateRecord;
 use crate::wire::address::MemberAddress;
 use crate::wire::compat::{self, leader_of};
 use crate::wire::history::{History, Position, StartedView, Timeline};
 use crate::wire::info::Version;
+use crate::wire::peer::StateReport;
 use crate::wire::voters::Voters;
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -60,6 +62,13 @@ pub(crate) struct State {
     reported_voters: Option<Voters>,
     meta: ReplicaMeta,
     history: History,
+    record: StateRecord,
+    /// While the replay after a restart has not been compared with the record, the op at which it began (H2).
+    unchecked_after: Option<OpNumber>,
+    /// The ops after this one stay in the log, because a repair will apply them again (H3).
+    retained_after: Option<OpNumber>,
+    /// The last op that a stopping replica applies.
+    final_op: Option<OpNumber>,
 }
 
 /// Transitions.
@@ -85,6 +94,10 @@ impl State {
             reported_voters: None,
             meta: config.meta.clone(),
             history: History::clone(&config.meta.history),
+            record: StateRecord::default(),
+            unchecked_after: None,
+            retained_after: None,
+            final_op: None,
         }
     }
 
@@ -169,6 +182,45 @@ impl State {
         self.log.reset(op);
     }
 
+    /// Continues from a repaired state after `op`, and keeps the later ops (H3).
+    pub(crate) fn rewind(&mut self, op: OpNumber) {
+        let is_logged = self.log.first_op() <= op.next() && op <= self.last_op();
+        self.require(is_logged && !self.is_normal(), "a repair continues with the log of a frozen replica");
+        // Local reads must not go back in time.
+        self.load_target = self.load_target.max(Some(self.applied));
+        (self.applied, self.commit) = (op, self.commit.max(op));
+        self.log.shrink_to(0, op);
+    }
+
+    /// Takes over the record of an earlier incarnation. A replay can check it only if the snapshot is older.
+    pub(crate) fn resume_record(&mut self, record: StateRecord) {
+        let is_ahead = record.expected.is_some_and(|expected| expected.op > self.applied);
+        (self.record, self.unchecked_after) = (record, is_ahead.then_some(self.applied));
+    }
+
+    pub(crate) fn stop_awaiting_state(&mut self) {
+        self.unchecked_after = None;
+    }
+
+    pub(crate) fn set_record(&mut self, record: StateRecord) {
+        (self.record, self.unchecked_after) = (record, None);
+    }
+
+    /// Records that the state is not known to differ. A later replay has to reach `expected`.
+    pub(crate) fn set_agreed(&mut self, expected: Option<StateReport>) {
+        self.set_record(StateRecord { expected, differs_at: None });
+    }
+
+    /// Starts or stops keeping the ops that are not applied yet in the log.
+    pub(crate) fn retain_log(&mut self, retains: bool) {
+        self.retained_after = retains.then_some(self.applied);
+    }
+
+    /// Applies no ops beyond those that are committed now.
+    pub(crate) fn stop_applying(&mut self) {
+        self.final_op = Some(self.commit);
+    }
+
     /// Advances the commit number to `op`, but not beyond the end of the log (F10). Returns whether it advanced.
     pub(crate) fn commit_to(&mut self, op: OpNumber) -> bool {
         self.require(self.is_normal(), "ops commit only on the log of the current view");
@@ -207,6 +259,8 @@ impl State {
         }
         self.history.enter(timeline, self.last_op());
         self.reported_voters = None;
+        // The recovery may give the number of the recorded op to another one.
+        self.set_record(StateRecord { expected: None, ..self.record });
         self.update_meta(ctx, |meta| meta.enter_timeline(timeline));
     }
 
@@ -235,7 +289,7 @@ impl State {
 
     /// Drops applied batches up to `op`, oldest first, until the log has at most `bytes_max`.
     pub(crate) fn compact(&mut self, op: OpNumber, bytes_max: usize) {
-        self.log.shrink_to(bytes_max, op.min(self.applied));
+        self.log.shrink_to(bytes_max, op.min(self.retained_after()));
     }
 
     /// Changes the stored metadata. The driver executes no further action until it is on disk.
@@ -325,9 +379,54 @@ impl State {
         !matches!(self.role, Role::Forming | Role::Recovering | Role::Stopped)
     }
 
-    /// Whether the state machine includes everything that an earlier incarnation applied.
+    /// Whether the state machine includes everything that an earlier incarnation applied, and may be read.
     pub(crate) fn is_loaded(&self) -> bool {
-        self.load_target.is_some_and(|target| self.applied >= target) && self.role != Role::Recovering
+        self.load_target.is_some_and(|target| self.applied >= target)
+            && self.role != Role::Recovering
+            && self.is_trusted()
+    }
+
+    /// Whether the application's state is neither known to differ nor waiting for the check of its replay.
+    #[inline]
+    pub(crate) fn is_trusted(&self) -> bool {
+        self.record.differs_at.is_none() && self.unchecked_after.is_none()
+    }
+
+    /// Whether a snapshot of the application's state may be stored or sent to a member. Before its replay, a restarted
+    /// replica has the state of its stored snapshot.
+    pub(crate) fn may_pass_on_state(&self) -> bool {
+        self.record.differs_at.is_none() && self.unchecked_after.is_none_or(|start| start == self.applied)
+    }
+
+    pub(crate) fn record(&self) -> StateRecord {
+        self.record
+    }
+
+    /// Returns the op after which the application's state is known to differ. A replay that is still to be checked may put that right.
+    #[inline]
+    pub(crate) fn differs_at(&self) -> Option<OpNumber> {
+        self.record.differs_at.filter(|_| self.unchecked_after.is_none())
+    }
+
+    /// Returns the state with which the replay is still to be compared.
+    #[inline]
+    pub(crate) fn awaited_state(&self) -> Option<StateReport> {
+        self.unchecked_after.and(self.record.expected)
+    }
+
+    /// Returns the op after which the state machine pauses, for the check of a replay or for a stop.
+    #[inline]
+    pub(crate) fn pauses_after(&self) -> Option<OpNumber> {
+        self.awaited_state().map(|expected| expected.op).or(self.final_op)
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.final_op.is_some()
+    }
+
+    /// Returns the last op that may leave the log.
+    pub(crate) fn retained_after(&self) -> OpNumber {
+        self.retained_after.unwrap_or(self.applied)
     }
 
     pub(crate) fn view(&self) -> View {

@@ -68,9 +68,12 @@ pub struct Status {
     pub refused_writes: u64,
     /// Client sessions known.
     pub client_sessions: u64,
-    /// The first op at which this replica is known to differ from a leader.
+    /// The first op after which this replica's responses or the hash of its state were found to differ from a leader's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub diverged: Option<OpNumber>,
+    /// Whether its state is known to differ, so that it neither leads nor serves reads (H1).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub state_differs: bool,
     /// The progress of an incoming snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transfer: Option<Transfer>,

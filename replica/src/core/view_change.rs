@@ -28,6 +28,8 @@ use crate::wire::peer::{PeerMessage, ViewStart, Vote};
 const REMAINING_SYNCS: u64 = 3;
 /// The longest wait for those syncs, in view change timeouts.
 const SYNC_TIMEOUTS_MAX: u64 = 40;
+/// After this many views have failed to start, a voter whose state differs tells the operator how to continue.
+const ATTEMPTS_BEFORE_ADVICE: u32 = 3;
 
 #[derive(Debug, Default)]
 pub(crate) struct Election {
@@ -48,7 +50,7 @@ pub(crate) struct Election {
     timeout_at: u64,
     /// View changes since the last commit.
     attempts: u32,
-    /// Whether this replica has declined to lead a view since the last commit, because its state machine was behind.
+    /// Whether this replica has passed a view on to another leader since the last commit.
     has_declined: bool,
     /// A committed op that is missing from the logs of all members that voted in this view.
     /// `reported_missing_commit` is the last such op that was reported to the operator.
@@ -202,7 +204,14 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn await_view(&mut self, has_vote: bool) {
         self.enter(Role::ViewChange);
         self.peers.forget_hosts();
-        let Self { ctx, grant, election, .. } = self;
+        let Self { ctx, state, grant, election, .. } = self;
+        let me = ctx.config.me;
+        if election.attempts >= ATTEMPTS_BEFORE_ADVICE
+            && state.differs_at().is_some()
+            && state.voters().has(me)
+        {
+            ctx.report(ReplicaEvent::AwaitsAcceptance { me });
+        }
         let since = ctx.now.max(grant.until());
         *election = Election {
             has_vote,
@@ -371,7 +380,13 @@ impl<M: StateMachine> Replica<M> {
             let view = state.later_views().find(|view| voters.has(state.leader_of(*view)));
             return self.start_view_change(view.unwrap_or(self.state.next_view()));
         }
-        if let Some(view) = self.view_of_better_leader(voters, commit) {
+        let may_lead = self.may_lead();
+        let better = if may_lead {
+            self.view_of_better_leader(voters, commit)
+        } else {
+            self.view_of_any_leader(voters)
+        };
+        if let Some(view) = better {
             self.election.has_declined = true;
             self.ctx.report(ReplicaEvent::Declines {
                 view: self.state.view(),
@@ -379,8 +394,22 @@ impl<M: StateMachine> Replica<M> {
             });
             return self.start_view_change(view);
         }
-        let Vote { last_normal_view: origin, last_op, .. } = best;
-        self.fetch_log(donor, ViewStart { origin, length: last_op, last_op, commit });
+        if may_lead {
+            let Vote { last_normal_view: origin, last_op, .. } = best;
+            self.fetch_log(donor, ViewStart { origin, length: last_op, last_op, commit });
+        }
+    }
+
+    /// Returns the next view whose leader has voted and may lead. A replica skips the timeout like this only once,
+    /// because the other one may turn out to be stopping.
+    fn view_of_any_leader(&self, voters: Voters) -> Option<View> {
+        self.state.later_views().filter(|_| !self.election.has_declined).find(|view| {
+            let member = self.state.leader_of(*view);
+            member != self.ctx.config.me
+                && voters.has(member)
+                && self.peers[member].activity.vote.is_some()
+                && !self.peers[member].state_differs(&self.ctx)
+        })
     }
 
     /// Returns the next view whose leader has voted and could serve much sooner, if this replica's state
@@ -398,6 +427,7 @@ impl<M: StateMachine> Replica<M> {
             member != ctx.config.me
                 && voters.has(member)
                 && self.peers[member].activity.vote.is_some_and(|(vote, _)| is_current(vote))
+                && !self.peers[member].state_differs(ctx)
                 && self.peers[member].apply_delay_ns(ctx) <= delay_ns / 2
         })
     }

@@ -50,6 +50,7 @@ impl StateMachine for Box<dyn StateMachine> {
     forward!(fn app_state(&self) -> Option<&dyn Any>);
     forward!(fn run_query(&self, query: &[u8], time_ms: Option<u64>, response: &mut Vec<u8>) -> Result<(), MachineError>);
     forward!(fn state_digest(&self) -> Option<StateDigest>);
+    forward!(fn is_digest_conclusive(&self) -> bool);
     forward!(fn image(&self) -> Image);
     forward!(fn restores_concurrently(&self) -> bool);
     forward!(fn check(&self, request: &[u8], kind: RequestKind) -> Option<RequestKind>);

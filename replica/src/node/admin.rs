@@ -172,7 +172,7 @@ impl Admin {
         self.send(Command::Stop);
     }
 
-    /// Like [`Self::request_stop`], but waits neither for the calls in flight nor for a leadership transfer.
+    /// Like [`Self::request_stop`], but waits neither for the calls in flight nor for a leadership transfer, and stores no snapshot.
     pub fn abort(&self) {
         self.send(Command::Abort);
     }

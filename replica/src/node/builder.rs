@@ -220,8 +220,10 @@ impl<N> Builder<N> {
         self
     }
 
-    /// Sets a callback for log messages; the node itself prints nothing. It runs on a thread of its own, so it
+    /// Sets a callback for log messages. It runs on a thread of its own, so it
     /// may block, use the node or panic. Beyond 1,024 waiting messages, the node drops and counts them.
+    ///
+    /// Without a callback or a `tracing` subscriber, the node prints its warnings about a differing state to standard error.
     #[doc(alias = "events", alias = "logging")]
     #[must_use]
     pub fn notices(mut self, callback: impl FnMut(Notice<'_>) + Send + 'static) -> Self {

@@ -20,6 +20,7 @@ mod path_mtu;
 mod persistence;
 mod read_cache;
 mod reload;
+mod repair;
 mod room;
 mod run;
 pub(super) mod shutdown;
@@ -147,6 +148,8 @@ pub(crate) struct Driver {
     reachability: Box<Reachability>,
     memory: Option<MemoryWatch>,
     volume: Option<Box<VolumeWatch>>,
+    /// The copy of the files that a repair is about to replace.
+    copying: Option<repair::Copying>,
     remote_transfer: Option<RemoteTransfer>,
     pacer: SnapshotPacer,
     sleep: SleepPlanner,
@@ -214,6 +217,7 @@ impl Driver {
             reachability,
             memory: None,
             volume,
+            copying: None,
             remote_transfer: None,
             pacer: SnapshotPacer::default(),
             endpoint,
@@ -282,6 +286,7 @@ impl Driver {
         self.poll_admissions();
         self.poll_memory();
         self.poll_volume();
+        self.poll_repair();
         self.poll_path_mtu()?;
         self.pacer.poll(&mut self.endpoint, &mut self.replica, &mut self.events);
         Ok(Some(events))

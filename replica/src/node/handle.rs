@@ -385,6 +385,9 @@ impl RawNode {
     /// Dropping the last handle waits neither for calls nor for the transfer. If the state machine hangs, its thread is detached.
     /// The call waits up to 100 leader timeouts for anything else that is blocked.
     ///
+    /// With a log on disk, it then stores a snapshot, so that the next start applies no command again. It skips that if the
+    /// volume lacks room, and gives up after 30 leader timeouts.
+    ///
     /// It does not check whether the group can spare this member, so call [`Admin::prepare_stop`] first.
     ///
     /// # Errors
@@ -394,7 +397,7 @@ impl RawNode {
     /// # Cancel safety
     ///
     /// The shutdown starts at the first poll, and continues if the call is dropped. If the call held the last handle, dropping
-    /// it ends the wait for the calls in flight and for the transfer.
+    /// it ends the wait for the calls in flight, the transfer and the snapshot.
     #[doc(alias = "shutdown", alias = "leadership transfer")]
     pub fn stop(self) -> Call<(), Arc<Stopped>> {
         Call::new(async move {

@@ -36,6 +36,10 @@ pub enum Case {
     OutdatedFollowerAddress,
     /// The operator adds a learner with the index of a voter.
     AddedTakenIndex,
+    /// A member repairs a state that is known to differ.
+    StateRepair,
+    /// The operator accepts a state, because no voter may lead.
+    AcceptedState,
     /// A member stores a snapshot that its application has requested.
     RequestedSnapshot,
     /// A typed client refuses a group that runs another application.

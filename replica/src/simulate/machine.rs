@@ -117,6 +117,8 @@ pub(super) struct Output {
 pub(super) enum Defect {
     DifferentResponses,
     DifferentDigests,
+    /// A write changes the state, and gets a response, that it would not otherwise.
+    ChangedRules,
     FailingReads,
     NoFreeMemory,
 }

@@ -8,6 +8,7 @@ pub const STATE_FILE: &str = "replica.json";
 pub(crate) const META_FILE: &str = "past.json";
 pub(crate) const STARTS_FILE: &str = "starts.json";
 pub(crate) const HISTORY_FILE: &str = "history";
+pub(crate) const STATE_RECORD_FILE: &str = "replay-check";
 pub(crate) const WATERMARK_FILE: &str = "watermark";
 /// Version 0.1.1 writes the watermark to this file when the log is idle.
 pub(crate) const LEGACY_WATERMARK_FILE: &str = "synced.json";
@@ -64,6 +65,7 @@ pub(crate) fn is_state_file(name: &str) -> bool {
         META_FILE,
         STARTS_FILE,
         HISTORY_FILE,
+        STATE_RECORD_FILE,
         SYNC_MARK_FILE,
         WATERMARK_FILE,
         LEGACY_WATERMARK_FILE,

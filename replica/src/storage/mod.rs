@@ -23,6 +23,7 @@ mod memory;
 mod meta_file;
 mod process;
 mod reader;
+pub(crate) mod replaced;
 mod restoring;
 mod state_file;
 mod unused;

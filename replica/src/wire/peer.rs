@@ -328,6 +328,11 @@ pub enum PeerMessage {
         /// The highest level whose commands the sender can apply.
         level: u32,
     },
+    /// The sender's state is known to differ, so it does not lead (H1). It is repeated while that lasts.
+    StateDiffers {
+        /// A snapshot that repairs the sender's state must include this op.
+        needs: OpNumber,
+    },
 }
 
 /// The digest of a member's whole state after one op.

@@ -127,6 +127,7 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         Room { bytes: 1 },
         LogLow { is_low: true },
         FeatureLevel { level: 1 },
+        StateDiffers { needs: op },
     ]
 }
 
@@ -182,6 +183,7 @@ fn payloads() -> Vec<Vec<u8>> {
         Step::Vote { member, votes: false, dry_run },
         Step::Move { member, to: address(), dry_run },
         Step::Transfer { view: VIEW, to: Some(member) },
+        Step::AcceptState { member, dry_run },
     ];
     all.extend(steps.map(|step| Request { nonce, seen: (5, OP), step }.encode()));
     let response = Response {

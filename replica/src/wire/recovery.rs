@@ -40,6 +40,11 @@ pub enum Step {
         view: View,
         to: Option<ReplicaId>,
     },
+    /// Lets a member lead although its state is known to differ. Only that member responds.
+    AcceptState {
+        member: ReplicaId,
+        dry_run: bool,
+    },
 }
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -98,6 +98,12 @@ pub enum MemberRequest {
     },
     /// Move the group to the newest protocol version. Older releases can then no longer run in it.
     Upgrade,
+    /// Let replica N lead although its state is known to differ, if no voter may lead. Its state then replaces that of the others.
+    AcceptState {
+        /// Replica index.
+        #[arg(value_name = "N")]
+        id: usize,
+    },
 }
 
 fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
@@ -158,6 +164,11 @@ pub(crate) fn run(args: &MemberArgs) -> Result<(), AdminError> {
             }
         }
         MemberRequest::Forget { id } => connection.forget(id).map_err(AdminError::Other)?,
+        MemberRequest::AcceptState { id } => {
+            let unchanged = |source| MemberError::Unchanged { id, what: "is unchanged", source };
+            let change = connection.group.accept_state(connection.check_id(id)?).map_err(unchanged)?;
+            connection.print_change(id, change, "may lead");
+        }
         MemberRequest::Upgrade => match connection.group.upgrade().map_err(AdminError::other)? {
             Change::Done => println!("The group runs the newest protocol version."),
             Change::Possible => println!("Dry run: the group can move to the newest protocol version."),

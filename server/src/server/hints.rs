@@ -13,6 +13,7 @@ pub(crate) fn remedy(remedy: Remedy) -> Option<&'static str> {
         Remedy::MoveMember => "use `paxos-demo member move`",
         Remedy::Recover => "use `paxos-demo recover`",
         Remedy::RecoverWithoutMissing => "use `paxos-demo recover --without-missing`",
+        Remedy::AcceptState => "use `paxos-demo member accept-state N`",
         Remedy::UseTcHook => "use `--hook auto` or `--hook tc`",
         _ => return None,
     })

@@ -212,7 +212,9 @@ impl BusyPeriod {
         self.baseline.take_if(|(view, ..)| *view != state.view());
         let (_, last_op, applied) =
             *self.baseline.get_or_insert((state.view(), state.last_op(), state.applied()));
-        OpNumber((state.applied().0 + ops_max).max(last_op.0 + (state.applied().0 - applied.0) / 2))
+        OpNumber(
+            (state.applied().0 + ops_max).max(last_op.0 + state.applied().0.saturating_sub(applied.0) / 2),
+        )
     }
 }
 

@@ -17,12 +17,13 @@ use crate::core::service::Service;
 use crate::core::sessions::Caller;
 use crate::core::snapshot::Snapshot;
 use crate::core::stored_batches::StoredBatches;
-use crate::digest::HashChain;
+use crate::digest::{Digest, HashChain};
 use crate::machine::state_digest::StateDigest;
 use crate::machine::{Image, StateMachine, catch_app_panic, expiry_ms};
 use crate::packed::SnapshotEncoding;
 use crate::wire::batch;
 use crate::wire::cancellation::Cancellation;
+use crate::wire::peer::StateReport;
 
 /// A job ends once its results reach this size.
 const RESULT_BYTES_MAX: usize = 4 << 20;
@@ -66,6 +67,19 @@ pub(crate) struct PinnedState {
     pub pin_ns: u64,
 }
 
+/// The result of capturing the state for the divergence check.
+#[derive(Debug)]
+pub(crate) enum Pinned {
+    /// The state machine has no digest.
+    Unavailable,
+    /// The state machine keeps a running digest. Capturing it took `pin_ns`.
+    Hashed {
+        report: StateReport,
+        pin_ns: u64,
+    },
+    Unhashed(PinnedState),
+}
+
 /// The output of a job. The ranges index into `bytes`.
 #[derive(Debug, Default)]
 pub(crate) struct Results {
@@ -74,9 +88,8 @@ pub(crate) struct Results {
     pub(crate) cancellations: Vec<Cancellation>,
     pub reads: Vec<(Read, Option<Range<usize>>)>,
     pub failed_reads: Vec<(Read, String)>,
-    /// The state captured for the divergence check, if requested. The inner `None` means that the state
-    /// machine does not support digests.
-    pub pinned: Option<Option<PinnedState>>,
+    /// The state captured for the divergence check, if requested.
+    pub pinned: Option<Pinned>,
     pub bytes: Vec<u8>,
     pub snapshots: Vec<(SnapshotRequest, Snapshot)>,
     /// The bytes of records that an on-disk state machine wrote during the job.
@@ -114,6 +127,8 @@ pub(crate) struct Job<M> {
     /// An old state that a snapshot has replaced. The job drops it, because freeing a large state is slow.
     pub(super) retired: Option<Service<M>>,
     pub(super) pins_state: bool,
+    /// Whether [`StateMachine::state_digest`] has returned `None`.
+    lacks_state_digest: bool,
     pub(super) keeps_responses: bool,
     /// The longest result that needs no fragments.
     pub(super) datagram_bytes: usize,
@@ -137,6 +152,7 @@ impl<M: StateMachine> Job<M> {
             snapshots: Vec::new(),
             retired: None,
             pins_state: false,
+            lacks_state_digest: false,
             keeps_responses: false,
             datagram_bytes: 0,
             reads_first: false,
@@ -160,7 +176,7 @@ impl<M: StateMachine> Job<M> {
             }
         }
         if std::mem::take(&mut self.pins_state) {
-            self.pin_state();
+            self.results.pinned = Some(self.pin_state());
         }
         self.reads_first ^= true;
         for is_read_phase in [self.reads_first, !self.reads_first] {
@@ -172,15 +188,29 @@ impl<M: StateMachine> Job<M> {
     }
 
     #[cold]
-    fn pin_state(&mut self) {
+    fn pin_state(&mut self) -> Pinned {
         if self.service.on_disk().is_some_and(|machine| machine.is_replaying()) {
-            return;
+            return Pinned::Unavailable;
         }
-        let (start, op, history) = (ambient::now(), self.applied, self.service.digest().history);
-        let digest = catch_app_panic(|| self.service.machine().state_digest())
-            .unwrap_or_else(|cause| Some(StateDigest::failed(cause)));
-        let pin_ns = ambient::elapsed(start).as_nanos() as u64;
-        self.results.pinned = Some(digest.map(|digest| PinnedState { op, history, digest, pin_ns }));
+        let (start, op, machine) = (ambient::now(), self.applied, self.service.machine());
+        let Digest { history, contents } = self.service.digest();
+        let pin_ns = || ambient::elapsed(start).as_nanos() as u64;
+        if !self.lacks_state_digest
+            && let Some(digest) = catch_app_panic(|| machine.state_digest())
+                .unwrap_or_else(|cause| Some(StateDigest::failed(cause)))
+        {
+            return Pinned::Unhashed(PinnedState { op, history, digest, pin_ns: pin_ns() });
+        }
+        self.lacks_state_digest = true;
+        let version = match machine.is_digest_conclusive() {
+            true => Ok(0),
+            false if contents == 0 => return Pinned::Unavailable,
+            false => catch_app_panic(|| machine.image().version),
+        };
+        version.map_or(Pinned::Unavailable, |version| Pinned::Hashed {
+            report: StateReport { op, version, digest: contents, history, has_alarm: false },
+            pin_ns: pin_ns(),
+        })
     }
 
     fn read(&mut self, may_continue: &mut impl FnMut() -> bool) {

@@ -24,7 +24,7 @@ use crate::packed::SnapshotEncoding;
 use crate::wire::info::Version;
 pub(crate) use backlog::{BACKLOG_OPS_MAX, Backlog, MachineLoad, hang_timeout_ns};
 use job::{CurrentCall, SnapshotRequest};
-pub(crate) use job::{Job, PinnedState, Read, ReadKind, Results};
+pub(crate) use job::{Job, Pinned, PinnedState, Read, ReadKind, Results};
 
 /// The maximum number of batches in one job.
 const BATCHES_MAX: usize = 1024;
@@ -95,7 +95,9 @@ impl<M: StateMachine> Executor<M> {
     /// Returns the last op that may be applied.
     #[inline]
     pub(crate) fn apply_limit(&self, state: &State) -> OpNumber {
-        if self.waits_for_storage { state.commit().min(state.synced_op()) } else { state.commit() }
+        let limit =
+            if self.waits_for_storage { state.commit().min(state.synced_op()) } else { state.commit() };
+        state.pauses_after().map_or(limit, |op| op.min(limit))
     }
 
     /// Returns the state, or `None` while a job is running.
@@ -153,7 +155,9 @@ impl<M: StateMachine> Executor<M> {
 
     /// Requests a snapshot of the applied state or a later one. It is emitted as an [`Action::EncodeSnapshot`].
     pub(crate) fn request_snapshot(&mut self, ctx: &Context, state: &State, is_streamed: bool) {
-        let is_plain_only = state.version() < Version::EXACT_SNAPSHOTS;
+        // The snapshot at a stop must keep everything that a replay would.
+        let is_plain_only =
+            state.version() < Version::EXACT_SNAPSHOTS && (is_streamed || !state.is_stopping());
         let encoding = SnapshotEncoding { is_plain_only, has_lost_some: ctx.has_lost_some.clone() };
         self.snapshots.push(SnapshotRequest { op: state.applied(), is_streamed, encoding });
     }

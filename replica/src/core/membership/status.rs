@@ -72,6 +72,12 @@ pub enum ChangeRejection {
         /// The member that does not list it.
         to: ReplicaId,
     },
+    /// A member's state is accepted only if the group has no leader.
+    #[error("replica {0} leads, and this replica repairs its state from that leader's")]
+    HasLeader(ReplicaId),
+    /// Only a voter's state can be accepted.
+    #[error("replica {0} is a learner, and cannot lead: choose a voter")]
+    LearnerCannotLead(ReplicaId),
     /// Too few voters are healthy.
     #[error(
         "only {there} of {size} voters in the old or new configuration can be reached, and {quorum} are \

@@ -4,6 +4,7 @@ use electrode::types::OpNumber;
 
 use crate::core::executor::{self, Job, Read, ReadKind};
 use crate::core::large::{RESULT_BYTES_MAX, Resume};
+use crate::core::plant::PlantedBug;
 use crate::core::{Replica, Role, Warning};
 use crate::machine::{StateMachine, no_response};
 use crate::wire::message::{ClientReply, ReplyStatus};
@@ -63,6 +64,7 @@ impl<M: StateMachine> Replica<M> {
         if self.state.applied() >= self.executor.apply_limit(&self.state) {
             self.backlog.on_drained(&mut self.ctx, &self.state, &self.peers);
         }
+        self.poll_replay_check();
         self.answer_reads(false);
         self.serve_deferred();
     }
@@ -109,9 +111,7 @@ impl<M: StateMachine> Replica<M> {
         while let Some(applied) = results.cancellations.pop() {
             self.sessions.cancellations.complete(ctx, state, applied);
         }
-        if let Some(pinned) = results.pinned.take() {
-            self.state_check.on_pinned(pinned);
-        }
+        let pinned = results.pinned.take();
         if let Some(fatal) = results.failure.take() {
             state.stop(ctx, fatal);
         }
@@ -125,12 +125,18 @@ impl<M: StateMachine> Replica<M> {
         while let Some((read, cause)) = self.executor.outcome().1.failed_reads.pop() {
             self.deliver_failed_read(&read, &cause);
         }
+        if let Some(pinned) = pinned.filter(|_| self.state.role() != Role::Stopped) {
+            self.on_pinned(pinned);
+        }
     }
 
     fn deliver_read(&mut self, read: &Read, result: Option<&[u8]>) {
         let (caller, is_quick) = (read.caller, !self.is_machine_slow());
         let Self { ctx, state, .. } = self;
         self.deferred.discard(caller);
+        if !state.is_trusted() && !ctx.planted(PlantedBug::DifferingMemberServesReads) {
+            return self.route(caller, &read.query, None, false);
+        }
         let stand_in =
             result.map(<[u8]>::len).filter(|bytes| *bytes > RESULT_BYTES_MAX).map(no_response::read_too_long);
         match (read.kind, stand_in.as_deref().or(result)) {

@@ -1,8 +1,8 @@
 //! The divergence check finds the first op after which a follower's state differs from its leader's.
 //!
 //! The leader periodically broadcasts a [fingerprint](Service::fingerprint). A follower with a different
-//! fingerprint bisects the ops since the two last agreed. The follower only logs a warning: it is unknown
-//! which replica is right, and stopping followers could cost the group its quorum.
+//! fingerprint bisects the ops since the two last agreed. That alone is only an alarm, because
+//! responses can differ for harmless reasons. The [state check](super::state_check) decides whether the states differ.
 
 use electrode::types::{OpNumber, ReplicaId};
 
@@ -72,6 +72,18 @@ impl Divergence {
         if self.state_differs_at.is_none() {
             (self.state_differs_at, self.has_warned) = (Some(op), true);
             ctx.report(ReplicaEvent::StateDiffers { leader, op });
+        }
+    }
+
+    /// Makes the next agreement an event.
+    pub(crate) fn await_agreement(&mut self) {
+        self.has_warned = true;
+    }
+
+    /// Ends all alarms, because the state is now another member's.
+    pub(crate) fn on_state_replaced(&mut self, ctx: &mut Context) {
+        if std::mem::take(self).has_warned {
+            ctx.report(ReplicaEvent::Converged);
         }
     }
 

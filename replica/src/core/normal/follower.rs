@@ -194,6 +194,9 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(in crate::core) fn on_catch_up_chunk(&mut self, chunk: Option<&Chunk>) {
+        if self.follower.download.is_none() {
+            return self.on_repair_chunk(chunk);
+        }
         let Self { ctx, state, follower, restorer, .. } = self;
         match follower.download.as_mut().and_then(|download| download.on_chunk(ctx, restorer, chunk)) {
             None => {}

@@ -83,8 +83,16 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    /// Whether requests must wait, because a job holds the state, its replay is unchecked, or the replica stops.
+    #[inline]
+    fn defers_requests(&self) -> bool {
+        self.is_job_running() || self.state.pauses_after().is_some()
+    }
+
     pub(super) fn serve_deferred(&mut self) {
-        while let Some((caller, command, conditions)) = self.deferred.pop() {
+        while self.state.pauses_after().is_none()
+            && let Some((caller, command, conditions)) = self.deferred.pop()
+        {
             self.route(caller, &command, conditions.as_ref(), false);
         }
     }
@@ -118,7 +126,7 @@ impl<M: StateMachine> Replica<M> {
             }
         } else if fragment.asks
             && fragment.request & READ == 0
-            && match self.is_job_running() {
+            && match self.defers_requests() {
                 true => self.sessions.is_in_flight(caller),
                 false => !self.is_new_write(caller, conditions.is_some()),
             }
@@ -228,7 +236,7 @@ impl<M: StateMachine> Replica<M> {
             self.reply_try_again(caller);
             return false;
         }
-        if self.is_job_running() {
+        if self.defers_requests() {
             let is_full = !self.deferred.push(caller, command, conditions);
             if is_full {
                 self.reply_try_again(caller);

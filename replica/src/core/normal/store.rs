@@ -19,6 +19,12 @@ pub(crate) struct SnapshotTrigger {
     pending: Option<(OpNumber, u64)>,
 }
 
+impl SnapshotTrigger {
+    pub(super) fn is_pending(&self) -> bool {
+        self.pending.is_some()
+    }
+}
+
 impl<M: StateMachine> Replica<M> {
     /// Returns whether a snapshot has written `Some(None)` or `Some(())` as `None` (M17).
     pub(crate) fn has_lost_some(&self) -> bool {
@@ -47,7 +53,15 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(crate) fn can_store_snapshot(&self) -> bool {
-        self.snapshot_trigger.pending.is_none() && self.donor.may_encode(&self.ctx, &self.state)
+        !self.snapshot_trigger.is_pending()
+            && self.donor.may_encode(&self.ctx, &self.state)
+            && self.state.may_pass_on_state()
+    }
+
+    /// Applies only the ops that are committed now, so that a snapshot can hold all that this replica has applied.
+    /// From now on, it serves no request as the leader, and declines to become one.
+    pub(crate) fn stop_applying(&mut self) {
+        self.state.stop_applying();
     }
 
     /// Returns whether a command or a timer may have changed the state after `op`.
@@ -62,7 +76,9 @@ impl<M: StateMachine> Replica<M> {
 
     /// Starts a snapshot that replaces the stored log, unless one is being written.
     pub(crate) fn store_snapshot(&mut self) {
-        if self.can_store_snapshot() {
+        if self.state.differs_at().is_some() {
+            self.hasten_repair();
+        } else if self.can_store_snapshot() {
             let Self { ctx, state, snapshot_trigger: trigger, .. } = self;
             trigger.pending = Some((state.applied(), trigger.bytes));
             state.compact(ctx.stored_batches.closed_end, 0);

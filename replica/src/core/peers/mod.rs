@@ -54,6 +54,8 @@ struct Incarnation {
     host: info::Host,
     /// When the peer last reported an apply backlog, and its estimate of the time to apply it.
     apply_delay: (u64, u64),
+    /// When the peer last announced that its state is known to differ.
+    differed_at: Option<u64>,
     sync_report: SyncReport,
 }
 
@@ -144,6 +146,15 @@ impl Peer {
 
     pub(crate) fn is_backlogged(&self, ctx: &Context) -> bool {
         self.apply_delay_ns(ctx) > ctx.config.leader_timeout_ns
+    }
+
+    pub(crate) fn on_state_differs(&mut self, now: u64) {
+        self.admitted.differed_at = Some(now);
+    }
+
+    /// Whether the peer's state is known to differ (H1). An old announcement has expired, because such a member repeats it.
+    pub(crate) fn state_differs(&self, ctx: &Context) -> bool {
+        self.admitted.differed_at.is_some_and(|at| ctx.is_within(at, ctx.config.leader_timeout_ns))
     }
 
     /// Returns the record of an incarnation. An unknown incarnation becomes the new candidate.

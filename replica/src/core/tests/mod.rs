@@ -43,6 +43,7 @@ mod quorum_reads;
 mod reads;
 mod recovery;
 mod remote;
+mod repair;
 mod replay;
 mod resend;
 mod resume;

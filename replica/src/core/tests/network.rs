@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::wire::info::Version;
+use crate::wire::peer::StateReport;
 
 pub(crate) struct Network {
     pub replicas: Vec<Replica>,
@@ -10,6 +11,8 @@ pub(crate) struct Network {
     pub previous: ReplicaSet,
     /// Whether the members' state machines keep up. Otherwise the test runs their jobs.
     pub runs_jobs: bool,
+    /// Whether members whose states differ repair them.
+    pub repairs: bool,
     pub now: u64,
     /// Every action, with the member that emitted it.
     pub history: Vec<(ReplicaId, Action)>,
@@ -20,7 +23,7 @@ impl Network {
         let config = |me| ReplicaConfig { learners, durable: true, ..config(me as u8, voters) };
         let replicas = (0..voters + learners).map(|me| Replica::new(0, config(me)).unwrap()).collect();
         let [down, previous] = [ReplicaSet::EMPTY; 2];
-        Self { replicas, down, previous, runs_jobs: true, now: 0, history: Vec::new() }
+        Self { replicas, down, previous, runs_jobs: true, repairs: true, now: 0, history: Vec::new() }
     }
 
     fn running(&self) -> ReplicaSet {
@@ -62,12 +65,26 @@ impl Network {
                 if self.replicas[member.index()].next_deadline().is_some_and(|at| at <= self.now) {
                     self.replicas[member.index()].on_tick(self.now);
                 }
+                self.check_state(member);
                 while let Some(action) = self.next_action(member) {
                     self.execute(member, &action);
                     self.history.push((member, action));
                 }
                 self.replicas[member.index()].check_invariants();
             }
+        }
+    }
+
+    /// Does the driver's part of the state check and of a repair.
+    fn check_state(&mut self, member: ReplicaId) {
+        let replica = &mut self.replicas[member.index()];
+        if let Some(PinnedState { op, history, digest, .. }) = replica.take_pinned_state() {
+            let report =
+                StateReport { op, version: 0, digest: digest.compute().unwrap(), history, has_alarm: false };
+            replica.on_state_hashed(self.now, Some(report), 0);
+        }
+        if self.repairs && replica.is_repair_due() {
+            replica.start_repair();
         }
     }
 

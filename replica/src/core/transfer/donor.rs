@@ -200,6 +200,11 @@ impl Donor {
         }
     }
 
+    /// Drops a snapshot for `member` that ends before `op`, so that its next request gets a newer one.
+    pub(crate) fn drop_older(&mut self, member: ReplicaId, op: OpNumber) {
+        self.snapshots.retain(|out| out.reader != Reader::Member(member) || out.op >= op);
+    }
+
     /// Whether the log can give a member the ops after `last_op`. If not, the member is told to fetch a snapshot.
     pub(crate) fn has_log_after(
         &mut self,

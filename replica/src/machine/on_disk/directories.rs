@@ -15,7 +15,7 @@ use std::thread::JoinHandle;
 use super::presence::Presence;
 use super::{FileSystem, MachineError};
 use crate::platform::is_out_of_space;
-use crate::util::{lock, random_id};
+use crate::util::{REPLACED, lock, random_id};
 
 /// The directory that a member uses until it restores a snapshot.
 pub(super) const INITIAL_ID: u64 = 0;
@@ -38,6 +38,11 @@ pub(super) struct Directory {
 }
 
 impl Directory {
+    /// If an empty directory has this path, this one takes its place instead of being deleted.
+    fn kept_path(&self) -> PathBuf {
+        self.path.with_file_name(name(self.id) + REPLACED)
+    }
+
     /// Starts to watch the files of the machine that has opened this directory.
     pub(crate) fn watch(&self, permanent: &[&str]) {
         *lock(&self.presence) = Presence::record(&*self.file_system, &self.path, permanent);
@@ -46,7 +51,9 @@ impl Directory {
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        if !*self.is_retained.get_mut() {
+        let (file_system, kept) = (&self.file_system, self.kept_path());
+        let is_kept = || file_system.is_dir(&kept) && file_system.rename(&self.path, &kept).is_ok();
+        if !self.is_retained.load(Ordering::Relaxed) && !is_kept() {
             // If this fails, garbage collection handles the directory after the next start.
             let _ = self.file_system.remove_dir(&self.path);
         }
@@ -142,6 +149,14 @@ impl Directories {
         let is_current = |(until, _): &&(u64, _)| *until == u64::MAX && self.lifetime == Lifetime::Durable;
         let (_, current) = lock(&self.retained).iter().find(is_current)?.clone();
         lock(&current.presence).missing_file(&*self.file_system)
+    }
+
+    /// Marks the current directory, so that it is renamed and not deleted once a repair has replaced it (H3).
+    pub(crate) fn keep_when_replaced(&self) -> io::Result<()> {
+        let current = lock(&self.retained).iter().find(|(until, _)| *until == u64::MAX).cloned();
+        let Some((_, current)) = current else { return Ok(()) };
+        self.file_system.create_dir(&current.kept_path())?;
+        self.file_system.sync_dir(&self.root, &current.kept_path())
     }
 
     /// Finds the directory of the checkpoint at `op`, or creates the initial one.

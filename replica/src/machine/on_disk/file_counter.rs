@@ -6,7 +6,7 @@ use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use super::{At, Batch, DiskStateMachine, Image, MachineError};
+use super::{At, Batch, DiskStateMachine, Image, MachineError, StateDigest};
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Contents {
@@ -72,6 +72,11 @@ impl DiskStateMachine for FileCounter {
         self.snapshots.update(|count| count + 1);
         let bytes = serde_json::to_vec(&Contents { records: BTreeMap::new(), ..self.contents })?;
         Ok(Image::new(0, move |out| out.write_all(&bytes)))
+    }
+
+    fn state_digest(&self) -> Result<Option<StateDigest>, MachineError> {
+        let count = self.count();
+        Ok(Some(StateDigest::new(0, move |hasher| hasher.add(&count))))
     }
 
     fn restore(dir: &Path, _: u32, snapshot: &mut dyn Read) -> Result<(), MachineError> {

@@ -15,7 +15,7 @@ use crate::node::metrics::{Monitor, negotiation};
 #[non_exhaustive]
 pub enum Health {
     /// The group can rely on the node. It is the leader, or a follower in contact with it. Its disk makes progress, it
-    /// is not fetching a snapshot, and it reaches the voters that its peers reach.
+    /// is not fetching a snapshot, its state is not known to differ, and it reaches the voters that its peers reach.
     Ready(Role),
     /// The node runs, but the group cannot rely on it. [`Probes::health_with_reason`] says why.
     NotReady(Role),

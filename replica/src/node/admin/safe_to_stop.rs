@@ -62,6 +62,9 @@ pub enum NotSafe {
     /// A needed voter cannot write its data directory, so it could not vote.
     #[error("replica {0} cannot write its data directory")]
     Unwritable(u8),
+    /// The state of every remaining voter is known to differ, so none of them could lead.
+    #[error("the state of replica {0} is known to differ, and no other voter could lead")]
+    StateDiffers(u8),
 }
 
 /// The state of a safe-to-stop check, which queries the members' statuses in rounds and compares successive rounds.
@@ -279,6 +282,12 @@ fn unsafe_reason(
         let unreachable = voters.iter().find(|id| statuses.get(**id).is_none_or(Option::is_none));
         return Some(unreachable.map_or(NotSafe::OnlyVoter, |id| NotSafe::Unreachable(*id as u8)));
     }
+    let spare = usize::from(leaving.is_none());
+    if let Some(Status { id, .. }) = remaining().find(|replica| replica.state_differs)
+        && remaining().filter(|replica| !replica.state_differs).count() <= spare
+    {
+        return Some(NotSafe::StateDiffers(id.0));
+    }
     let is_stalled = |replica: &&Status| stalled.is_some_and(|stalled| stalled.contains(&replica.id.index()));
     if let Some(Status { id, .. }) = remaining().find(is_stalled)
         && remaining_count < needed + remaining().filter(is_stalled).count()
@@ -340,6 +349,18 @@ mod tests {
     fn reasons(statuses: &[Option<NodeStatus>]) -> [String; 2] {
         [None, Some(0)]
             .map(|leaving| unsafe_reason(statuses, Some(OpNumber(90)), leaving).unwrap_or_default())
+    }
+
+    #[test]
+    fn stop_requires_a_remaining_voter_that_may_lead() {
+        let mut statuses = group(&[RoleName::Follower, RoleName::Leader, RoleName::Follower]);
+        let mut is_safe_once_it_differs = |member: usize| {
+            statuses[member].as_mut().unwrap().replica.state_differs = true;
+            [None, Some(0), Some(1)]
+                .map(|leaving| unsafe_reason(&statuses, Some(OpNumber(90)), leaving).is_none())
+        };
+        assert_eq!(is_safe_once_it_differs(0), [true; 3]);
+        assert_eq!(is_safe_once_it_differs(2), [false, true, false]);
     }
 
     #[test]

@@ -247,6 +247,7 @@ pub(super) fn report(warning: Warning, diagnostics: &Diagnostics, endpoint: &End
         Warning::UnknownVoter(_) => {
             events.warn_about(warning.fields(), &events.with_hint(Remedy::UpdateConfig, warning))
         }
+        Warning::Diverged { .. } => events.alarm_about(warning.fields(), &warning.to_string()),
         _ => events.warn_about(warning.fields(), &warning.to_string()),
     }
 }

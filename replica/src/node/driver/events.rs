@@ -4,9 +4,12 @@
 //! Repeated warnings are suppressed, and their count is added to the next one that is emitted.
 
 use std::fmt;
+use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
+use tracing::Dispatch;
 use tracing::field::display;
+use tracing::subscriber::NoSubscriber;
 
 use crate::ambient;
 use crate::core::{EventFields, ReplicaEvent};
@@ -52,6 +55,8 @@ pub enum Remedy {
     Recover,
     /// Recover the group without its missing members.
     RecoverWithoutMissing,
+    /// Call [`Membership::accept_state`](crate::Membership::accept_state).
+    AcceptState,
     /// Choose the TC hook in [`Builder::endpoint`](crate::Builder::endpoint).
     UseTcHook,
 }
@@ -87,10 +92,14 @@ impl Events {
     }
 
     pub(crate) fn warn_about(&mut self, fields: EventFields, text: &str) {
+        self.warn_repeated(text, |events, text| events.warn_always(fields, text));
+    }
+
+    fn warn_repeated(&mut self, text: &str, emit: impl FnOnce(&mut Self, &str)) {
         match self.is_due(text, ambient::now()) {
-            Some(0) => self.warn_always(fields, text),
-            Some(1) => self.warn_always(fields, &format!("{text} (repeated once)")),
-            Some(times) => self.warn_always(fields, &format!("{text} (repeated {times} times)")),
+            Some(0) => emit(self, text),
+            Some(1) => emit(self, &format!("{text} (repeated once)")),
+            Some(times) => emit(self, &format!("{text} (repeated {times} times)")),
             None => {}
         }
     }
@@ -102,6 +111,26 @@ impl Events {
 
     pub(crate) fn warn_always(&mut self, fields: EventFields, text: &str) {
         self.emit(fields, Notice::Warning(text));
+    }
+
+    /// Like [`Self::warn`], but uses standard error if the application takes neither notices nor `tracing` events.
+    pub(crate) fn alarm(&mut self, text: &str) {
+        self.alarm_about(EventFields::default(), text);
+    }
+
+    pub(crate) fn alarm_about(&mut self, fields: EventFields, text: &str) {
+        self.warn_repeated(text, |events, text| {
+            events.warn_always(fields, text);
+            if events.callback.is_none() && tracing::dispatcher::get_default(Dispatch::is::<NoSubscriber>) {
+                // There is nowhere left to report a failure.
+                let _ = writeln!(
+                    io::stderr(),
+                    "electrode: replica {}: {}",
+                    events.replica,
+                    Notice::Warning(text)
+                );
+            }
+        });
     }
 
     /// Emits an informational event.
@@ -120,8 +149,15 @@ impl Events {
             ReplicaEvent::AwaitsOperator { .. }
             | ReplicaEvent::AwaitsCommitted { .. }
             | ReplicaEvent::Conflict { .. } => self.with_hint(Remedy::Recover, event),
+            ReplicaEvent::AwaitsAcceptance { .. } => {
+                let hint = self.hints.and_then(|hints| hints(Remedy::AcceptState));
+                format!("{event} ({})", hint.unwrap_or("call `Membership::accept_state`"))
+            }
             _ => event.to_string(),
         };
+        if event.is_alarm() {
+            return self.alarm_about(event.fields(), &text);
+        }
         self.emit(
             event.fields(),
             if event.is_warning() { Notice::Warning(&text) } else { Notice::News(&text) },

@@ -60,9 +60,13 @@ impl Driver {
                 AdminRequest::Step(Request { nonce, seen: last_seen, step }) => (nonce, last_seen, step),
             };
             let is_outdated = is_authorized && self.replica.is_request_outdated(last_seen, step);
-            let change = match step {
+            let is_addressed = match step {
+                Step::AcceptState { member, .. } => member == self.replica.config().me,
                 // A follower's view of the membership may be stale.
-                _ if !self.replica.is_leading() => Ok(ChangeProgress::NotLeader),
+                _ => self.replica.is_leading(),
+            };
+            let change = match step {
+                _ if !is_addressed => Ok(ChangeProgress::NotLeader),
                 // A retry of a completed move may come from the member's old host, which is no longer authorized.
                 Step::Move { member, to, .. } if self.has_moved(member, to) => Ok(ChangeProgress::Done),
                 _ if !is_authorized => Err(UNAUTHORIZED.to_owned()),
@@ -73,6 +77,7 @@ impl Driver {
                 Step::Remove { member, dry_run } => Ok(self.remove_member(member, dry_run)),
                 Step::Upgrade { dry_run } => Ok(self.upgrade_protocol(dry_run)),
                 Step::Transfer { view, to } => self.on_transfer_request(nonce, view, to),
+                Step::AcceptState { dry_run, .. } => Ok(self.replica.accept_state(dry_run)),
                 Step::Inspect | Step::Unused1 | Step::Unused2 => continue,
             };
             let (status, text) = match change {

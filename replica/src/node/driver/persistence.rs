@@ -110,7 +110,7 @@ impl Persistence {
             storage,
             pending: None,
             has_warned: false,
-            history: HistoryRecord::default(),
+            history: HistoryRecord { state: replica.state_record(), ..Default::default() },
             stored_timeline: replica.config().meta.timeline.id,
             next_history_write_at: 0,
             snapshot_bytes_min: replica.config().snapshot_bytes,
@@ -208,8 +208,14 @@ impl Persistence {
         if timeline != current_timeline && !sync {
             return;
         }
-        if replica.config().durable && (sync || (timeline, history) != (saved.timeline, &saved.history)) {
-            *saved = HistoryRecord { timeline, history: history.clone() };
+        let mut state = replica.state_record();
+        if sync || self.pending.is_some() {
+            // The snapshot that has replaced a differing state may not be stored yet (H3).
+            state.differs_at = state.differs_at.or(saved.state.differs_at);
+        }
+        let has_changed = (timeline, history, state) != (saved.timeline, &saved.history, saved.state);
+        if replica.config().durable && (sync || has_changed) {
+            *saved = HistoryRecord { timeline, history: history.clone(), state };
             self.storage.save_history(saved, sync);
             self.next_history_write_at = now + HISTORY_INTERVAL_NS;
         }

@@ -17,8 +17,8 @@ pub enum SnapshotError {
     /// The group's durability is `memory`.
     #[error("a member with durability `memory` stores no snapshots: take a backup instead")]
     NoLog,
-    /// The member has restarted or was recovered, and has not applied its log yet.
-    #[error("this member has not loaded its state yet: retry once it has rejoined a quorum")]
+    /// The member has restarted or was recovered, and has not applied its log yet, or its state is known to differ.
+    #[error("this member has not loaded its state yet, or must repair it: retry once it is ready")]
     NotLoaded,
     /// The member keeps its log, and its previous snapshot.
     #[error("a snapshot does not fit on the volume: free some space, or enlarge the volume")]

@@ -91,6 +91,9 @@ impl Driver {
     }
 
     fn unready_reason(&self) -> Option<String> {
+        if let Some(fault) = self.replica.state_fault() {
+            return Some(fault.into());
+        }
         if self.replica.is_cut_off() && self.replica.status().role == RoleName::Follower {
             return Some("no contact with the leader".into());
         }

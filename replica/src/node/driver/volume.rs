@@ -59,7 +59,7 @@ impl VolumeFaults {
 }
 
 pub(super) struct VolumeWatch {
-    files: Arc<RestoringFiles>,
+    pub files: Arc<RestoringFiles>,
     /// `None` in `memory` mode.
     space: Option<LogSpace>,
     running: Option<(Receiver<VolumeReport>, Option<JoinHandle<()>>)>,
@@ -75,7 +75,7 @@ pub(super) struct VolumeWatch {
     /// Whether this member refused new data at the last probe.
     is_refusing: bool,
     /// The free space below which the volume counts as low.
-    needed_bytes: u64,
+    pub needed_bytes: u64,
     pub report: VolumeReport,
     pub faults: VolumeFaults,
 }

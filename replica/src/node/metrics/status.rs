@@ -28,7 +28,7 @@ pub struct DetailedStatus {
     pub applied: u64,
     /// All members by index, including this one.
     pub members: Vec<MemberStatus>,
-    /// The first op at which this member's state is known to differ from a leader's. Only followers compare their states.
+    /// The first op after which this member's responses or the hash of its state were found to differ from another's.
     pub diverged: Option<u64>,
     /// The snapshot in the data directory. With durability `memory`, there is none.
     pub snapshot: Option<SnapshotStatus>,

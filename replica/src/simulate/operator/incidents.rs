@@ -187,7 +187,8 @@ impl Operator {
             return Err(Violation::new("C24", 0, "no read or no write with a ticket completes"));
         }
         self.check_divergence_alarm()?;
-        self.check_backups()
+        self.check_backups()?;
+        self.check_differing_states()
     }
 
     /// Grows the group, replaces members, and backs up their volumes along the way.

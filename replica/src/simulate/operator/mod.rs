@@ -20,6 +20,7 @@
 //! | `backups` | backups of a group and of a directory (C25) |
 //! | `copies` | groups that serve from an older copy, and the return of a member that knows better (C17, C19) |
 //! | `divergence` | the alarm about a member whose state machine differs (C26) |
+//! | `repairs` | members whose states are known to differ, and restarts with changed rules (C26) |
 //! | `disks` | changed bits, deleted and replaced files, the size of the log (C27), and slow volumes (C28) |
 //! | `space` | volumes that fill up (C28) |
 //! | `upgrades` | a rolling upgrade that adds a command (C30) |
@@ -44,6 +45,7 @@ mod outages;
 mod outcomes;
 mod probes;
 mod procedures;
+mod repairs;
 mod site;
 mod space;
 mod status_checks;

@@ -118,6 +118,8 @@ pub(crate) struct Site {
     pub oracle: Oracle,
     pub outcomes: Outcomes,
     pub is_writing: bool,
+    /// Whether the operator has made states differ.
+    pub expects_repairs: bool,
     /// The remote client writes no more, but still waits for its last writes to be synced.
     pub is_client_finished: bool,
     pub is_reading: bool,
@@ -164,6 +166,7 @@ impl Site {
             ),
             oracle: Oracle::default(),
             outcomes,
+            expects_repairs: false,
             is_writing: true,
             is_client_finished: false,
             is_reading: false,
@@ -314,9 +317,16 @@ impl Site {
             (volume.has_voted, volume.has_promised, seat.voters) = (true, true, Some(replica.voters()));
         }
         seat.error.take_if(|_| replica.has_quorum());
+        if self.expects_repairs && replica.is_leading() && replica.status().state_differs {
+            return Err(Violation::new("C26", member, "leads although its state is known to differ"));
+        }
         let state = Writes::applied_by(replica);
         // The files of a machine on disk are ahead of its replica until that has replayed the log.
         if *state == seat.applied || Writes::is_replaying(replica) {
+            return Ok(());
+        }
+        // A repair goes back to the op of its snapshot, but nobody can read that state.
+        if self.expects_repairs && !replica.is_state_loaded() && seat.applied.starts_with(state) {
             return Ok(());
         }
         check_retained(member, &seat.applied, state)?;

@@ -29,12 +29,16 @@ pub(crate) const ADD_DATA: &[u8] = b"add the data";
 pub(crate) const DELETE_DATA: &[u8] = b"delete the data";
 pub(crate) const TOUCH_DATA: &[u8] = b"touch the data";
 
+const TAINTED: u32 = 1 << 31;
+
 /// The applied writes, in order. A command is a write's eight bytes, or has the format of the [`Api`].
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Writes {
     pub applied: Vec<Write>,
     /// The size of the bulk data, which only takes space in snapshots.
     pub data_bytes: u32,
+    /// Whether a write was applied with [`Defect::ChangedRules`]. A machine on disk forgets that at a restart.
+    pub is_tainted: bool,
     pub feature_level: u32,
     /// The defect of its host. Only a machine that can have one reports its size and digest.
     pub defect: Option<Arc<Mutex<Option<Defect>>>>,
@@ -51,9 +55,13 @@ impl Api for Writes {
 
 impl Writes {
     pub(crate) fn applied_by(replica: &Replica) -> &Vec<Write> {
+        &Self::of(replica).applied
+    }
+
+    pub(crate) fn of(replica: &Replica) -> &Self {
         let machine = &**replica.service().machine();
         let machine = machine.app_state().unwrap_or(machine as &dyn Any);
-        &machine.downcast_ref::<Self>().expect("every member has this machine").applied
+        machine.downcast_ref().expect("every member has this machine")
     }
 
     pub(crate) fn is_replaying(replica: &Replica) -> bool {
@@ -128,7 +136,12 @@ impl StateMachine for Writes {
         assert!(self.knows(command), "a member has to apply a command that its build does not know");
         self.applied.push(write);
         if command.len() == size_of::<Write>() {
-            let tag = if self.has(Defect::DifferentResponses) { b"W" } else { b"w" };
+            self.is_tainted |= self.has(Defect::ChangedRules);
+            let tag = if self.has(Defect::DifferentResponses) || self.has(Defect::ChangedRules) {
+                b"W"
+            } else {
+                b"w"
+            };
             response.extend([tag, command, &at.op().to_le_bytes()].concat());
         } else {
             respond((Some(write), Some(at.op())), response);
@@ -152,7 +165,7 @@ impl StateMachine for Writes {
 
     fn state_digest(&self) -> Option<StateDigest> {
         self.defect.as_ref()?;
-        let state = (self.applied.clone(), self.has(Defect::DifferentDigests));
+        let state = (self.applied.clone(), self.has(Defect::DifferentDigests), self.is_tainted);
         Some(StateDigest::new(1, move |hasher| hasher.add(&state)))
     }
 
@@ -182,17 +195,19 @@ impl StateMachine for Writes {
         !(command.is_empty() || command.starts_with(DELETE_DATA) || command.starts_with(TOUCH_DATA))
     }
 
-    /// The bulk data follows the writes, and the version tells its size.
+    /// The bulk data follows the writes, and the version tells its size and whether the state is tainted.
     fn image(&self) -> Image {
         let mut bytes: Vec<u8> = self.applied.iter().flat_map(|write| write.to_le_bytes()).collect();
         bytes.resize(bytes.len() + self.data_bytes as usize, 0);
-        Image::new(1 + self.data_bytes, move |out| out.write_all(&bytes))
+        Image::new((1 + self.data_bytes) | (u32::from(self.is_tainted) * TAINTED), move |out| {
+            out.write_all(&bytes)
+        })
     }
 
     fn restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
         let mut bytes = Vec::new();
         image.read_to_end(&mut bytes)?;
-        self.data_bytes = version.saturating_sub(1);
+        (self.data_bytes, self.is_tainted) = ((version & !TAINTED).saturating_sub(1), version & TAINTED != 0);
         bytes.truncate(bytes.len().saturating_sub(self.data_bytes as usize));
         self.applied = bytes.as_chunks().0.iter().copied().map(Write::from_le_bytes).collect();
         Ok(())

@@ -16,6 +16,7 @@ use super::queue::{Command, InstallRequest, QUEUED_BYTES_MAX, Queue, Shared};
 use super::snapshot_file::{self, SnapshotRef};
 use super::space::LogSpace;
 use super::staging::StagingArea;
+use super::state_record::StateRecordFile;
 use super::sync_mark::SyncMarkFile;
 use super::syncer::{Backlog, Syncer};
 use super::watermark::Watermark;
@@ -159,7 +160,12 @@ impl DiskStorage {
         owner: Owner,
         numbers: FileNumbers,
         mut journal: Journal,
-        (watermark, mark, history): (Watermark, Option<SyncMarkFile>, HistoryFile),
+        (watermark, mark, history, state_record): (
+            Watermark,
+            Option<SyncMarkFile>,
+            HistoryFile,
+            StateRecordFile,
+        ),
         state: StateFile,
         options: Options,
     ) -> Result<(Self, Option<Stepper>), StorageError> {
@@ -189,6 +195,7 @@ impl DiskStorage {
             files: Arc::clone(&files),
             watermark,
             history,
+            state_record,
             mode,
             written: Vec::new(),
         }));

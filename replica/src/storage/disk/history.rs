@@ -5,7 +5,10 @@
 //! CRC-32C. Each disaster recovery starts a new timeline.
 
 use electrode::types::OpNumber;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
+use crate::core::StateRecord;
 use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::storage::StorageError;
 use crate::storage::files::{FileWriter, Files, read_if_exists, write_atomic};
@@ -20,27 +23,34 @@ const BODY_BYTES: usize = 508;
 pub struct HistoryRecord {
     pub(crate) timeline: u64,
     pub(crate) history: History,
+    /// It belongs to the same timeline, and has a file of its own.
+    pub(crate) state: StateRecord,
+}
+
+/// Encodes one sector: a magic number, `contents`, zeros and a CRC-32C.
+pub(super) fn encode_sector(magic: [u8; 8], contents: &impl Serialize) -> Vec<u8> {
+    let mut bytes = vec![0; BODY_BYTES];
+    bincode::serde::encode_into_slice((magic, contents), &mut bytes, bincode::config::legacy())
+        .expect("the contents are bounded, and fit");
+    bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+    bytes
+}
+
+pub(super) fn decode_sector<T: DeserializeOwned>(magic: [u8; 8], bytes: &[u8]) -> Option<T> {
+    let (body, _) =
+        bytes.split_last_chunk().filter(|(body, crc)| crc32c::crc32c(body).to_le_bytes() == **crc)?;
+    let decoded = bincode::serde::decode_from_slice(body.strip_prefix(&magic)?, bincode::config::legacy());
+    decoded.ok().map(|(contents, _)| contents)
 }
 
 impl HistoryRecord {
     fn encode(&self) -> Vec<u8> {
-        let mut bytes = vec![0; BODY_BYTES];
-        bincode::serde::encode_into_slice(
-            (MAGIC, self.timeline, &self.history),
-            &mut bytes,
-            bincode::config::legacy(),
-        )
-        .expect("a history is bounded, and fits");
-        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
-        bytes
+        encode_sector(MAGIC, &(self.timeline, &self.history))
     }
 
     fn parse(bytes: &[u8]) -> Option<Self> {
-        let (body, _) =
-            bytes.split_last_chunk().filter(|(body, crc)| crc32c::crc32c(body).to_le_bytes() == **crc)?;
-        let ((magic, timeline, history), _): (([u8; 8], _, _), _) =
-            bincode::serde::decode_from_slice(body, bincode::config::legacy()).ok()?;
-        (magic == MAGIC).then_some(Self { timeline, history })
+        let (timeline, history) = decode_sector(MAGIC, bytes)?;
+        Some(Self { timeline, history, ..Self::default() })
     }
 }
 

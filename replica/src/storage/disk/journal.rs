@@ -136,7 +136,8 @@ impl Journal {
         snapshot: Option<(OpNumber, Incoming)>,
         entries: &[LogEntry],
     ) -> Result<(), StorageError> {
-        let snapshot = snapshot.filter(|(op, _)| *op > self.index.base());
+        // A repair can replace a snapshot with another one of the same op (H3).
+        let snapshot = snapshot.filter(|(op, _)| *op >= self.index.base());
         let covered = snapshot.as_ref().map(|(op, _)| *op);
         let base = covered.unwrap_or(self.index.base());
         let entries = || entries.iter().filter(|entry| entry.last > base);

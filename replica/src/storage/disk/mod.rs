@@ -8,12 +8,14 @@
 //! | `replica.json` | views and incarnation (D3) |
 //! | `past.json`, `starts.json` | incarnations and start IDs (D7) |
 //! | `history` | what is known to be committed (D17) |
+//! | `replay-check` | the state that a replay has to reach (H2) |
 //! | `watermark` | how much of the log may have been acknowledged (D10) |
 //! | `sync-mark` | with `process`, how much of the log is synced, and whether acks wait for that (D19) |
 //! | `wal-N` | consecutive log segments; only the last one grows, up to about 16 MiB |
 //! | `snapshot-N` | the snapshot that the log last referred to |
 //! | `*.damaged-N` | unusable files, set aside for the operator |
 //! | `*.displaced-N` | files that somebody had put in the place of those in use (D27) |
+//! | `*.replaced` | copies of the files that the first repair of the state replaced (H3) |
 //! | `*.new` | not finished, or a free segment; removed at start |
 //!
 //! # Records
@@ -54,6 +56,7 @@ mod segment;
 mod snapshot_file;
 mod space;
 mod staging;
+mod state_record;
 mod stored_batches;
 mod sync_mark;
 mod syncer;

@@ -10,6 +10,7 @@ use super::history::HistoryFile;
 use super::journal::Journal;
 use super::replay::{self, Replayed};
 use super::staging::Incoming;
+use super::state_record::StateRecordFile;
 use super::sync_mark::{SyncMark, SyncMarkFile};
 use super::watermark::{self, Watermark};
 use super::{FileNumbers, Options, Owner, segment, snapshot_file, stored_batches, syncer};
@@ -239,10 +240,19 @@ pub(in crate::storage) fn open(
         &mut warnings,
     )?;
     *meta.history = history;
+    let state_record = StateRecordFile::open(&*files, meta.timeline.id, !is_first_start)?;
+    *meta.state_record = state_record.record;
     let watermark = Watermark::create(&*files, incarnation, journal.end())?;
     let mark = (mode == Durability::Process).then(|| create_mark([incarnation; 2])).transpose()?;
-    let (mut storage, stepper) =
-        DiskStorage::start(files, owner, numbers, journal, (watermark, mark, history_file), state, options)?;
+    let (mut storage, stepper) = DiskStorage::start(
+        files,
+        owner,
+        numbers,
+        journal,
+        (watermark, mark, history_file, state_record),
+        state,
+        options,
+    )?;
     storage.stored_batches = stored_batches;
     let opened = Opened::new(Box::new(storage), is_first_start, persisted, meta);
     Ok((Opened { log, snapshot, warnings, ..opened }, stepper))

@@ -12,6 +12,7 @@ use super::journal::Journal;
 use super::queue::{Command, Shared};
 use super::snapshot_file::{self, SnapshotRef, SnapshotWriteError};
 use super::space::LogSpace;
+use super::state_record::StateRecordFile;
 use super::watermark::Watermark;
 use super::{FileNumbers, Owner};
 use crate::core::log::LogEntry;
@@ -28,6 +29,7 @@ pub(super) struct Writer {
     pub(super) files: Arc<dyn Files>,
     pub(super) watermark: Watermark,
     pub(super) history: HistoryFile,
+    pub(super) state_record: StateRecordFile,
     pub(super) mode: Durability,
     /// The batches of the last group. Releasing their shared payloads is slow, so it follows the replica's wake-up.
     pub(super) written: Vec<LogEntry>,
@@ -95,7 +97,10 @@ impl Writer {
                     self.written.push(entry);
                 }
                 Command::RecordSnapshot(snapshot) => self.journal.record_snapshot(snapshot)?,
-                Command::History { record, sync } => self.history.write(&*self.files, &record, sync)?,
+                Command::History { record, sync } => {
+                    self.history.write(&*self.files, &record, sync)?;
+                    self.state_record.write(&*self.files, record.timeline, record.state)?;
+                }
                 // Replace the log's suffix after op `keep`.
                 Command::Install(install) => {
                     match self.journal.install(install.view, install.keep, install.snapshot, &install.entries)

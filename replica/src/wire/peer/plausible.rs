@@ -119,6 +119,7 @@ impl PeerMessage {
             | Self::Challenge { .. }
             | Self::AddressDigest { .. }
             | Self::ClusterId { .. } => true,
+            Self::StateDiffers { needs } => op_ok(needs),
             Self::Identity(identity) => identity.is_plausible(own),
             Self::Introduction(it) => {
                 it.identity.is_plausible(own)

@@ -29,6 +29,7 @@ impl PeerMessage {
             | Self::Room { .. }
             | Self::LogLow { .. }
             | Self::FeatureLevel { .. }
+            | Self::StateDiffers { .. }
             | Self::Nack { .. }
             | Self::GetState { .. }
             | Self::GetSnapshot { .. }

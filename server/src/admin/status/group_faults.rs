@@ -62,6 +62,17 @@ pub(super) fn describe(
     }
     // While a leader serves, a member that waits only lacks contact with it.
     let has_leader = serving(RoleName::Leader).chain(serving(RoleName::Follower)).next().is_some();
+    for status in statuses.iter().flatten().filter(|status| status.replica.state_differs) {
+        faults.push(format!(
+            "the state of replica {} is known to differ, so it neither leads nor serves reads",
+            status.replica.id
+        ));
+    }
+    let responding = || voters.iter().filter_map(|id| statuses.get(*id)?.as_ref());
+    if !has_leader && responding().next().is_some() && responding().all(|status| status.replica.state_differs)
+    {
+        faults.push("no voter that responds may lead: start the others, or choose a state with `paxos-demo member accept-state N`".into());
+    }
     let is_pending = |kind| !has_leader && groups.iter().any(|group| group.recovery == Some(kind));
     if is_pending(PendingRecovery::Needed) {
         faults.push("too few logs are intact: run `paxos-demo recover`".into());
@@ -136,6 +147,21 @@ mod tests {
             ["the group is split: replicas 0 and 2 have conflicting histories"]
         );
         assert!(describe_group([leader, follower, None], json!([{ "conflicts": [2] }, {}, {}])).is_empty());
+    }
+
+    #[test]
+    fn the_command_is_named_only_if_no_voter_may_lead() {
+        let mut statuses =
+            statuses([Some((RoleName::ViewChange, true)), Some((RoleName::ViewChange, true)), None]);
+        for (member, names_command) in [(0, false), (1, true)] {
+            statuses[member].as_mut().unwrap().replica.state_differs = true;
+            let faults = describe(&statuses, &[], &[0, 1, 2]).concat();
+            assert!(
+                faults.contains(&format!("the state of replica {member} is known to differ")),
+                "{faults}"
+            );
+            assert_eq!(faults.contains("member accept-state"), names_command, "{faults}");
+        }
     }
 
     #[test]

@@ -95,6 +95,8 @@ fn bit_flips_before_last_group_are_rejected() {
             } else if name == "history" {
                 let (opened, _) = open(&directory(&bad)).unwrap();
                 assert_eq!((&opened.log, opened.warnings.len()), (&log, 1), "{at}");
+            } else if name == "replay-check" {
+                assert_eq!(open(&directory(&bad)).unwrap().0.log, log, "{at}");
             } else if name == "watermark" {
                 let (opened, _) = open(&directory(&bad)).unwrap();
                 assert_eq!((&opened.log, opened.meta.log_state()), (&log, LogState::Uncertain), "{at}");
@@ -164,7 +166,8 @@ fn missing_file_is_detected() {
     let last = good.keys().rfind(|name| name.starts_with("wal-")).unwrap().clone();
     // Skip the last segment, and the metadata files that are optional because earlier releases lacked them.
     for name in good.keys().filter(|name| {
-        ![last.as_str(), "past.json", "watermark", "starts.json", "history"].contains(&name.as_str())
+        ![last.as_str(), "past.json", "watermark", "starts.json", "history", "replay-check"]
+            .contains(&name.as_str())
     }) {
         let mut incomplete = good.clone();
         incomplete.remove(name);

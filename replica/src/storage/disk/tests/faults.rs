@@ -157,7 +157,7 @@ fn snapshots_keep_the_directory_small() {
     }
     while stepper.run_housekeeping() || stepper.write() {}
     assert_eq!(opened.storage.poll().unwrap().snapshot, OpNumber(395));
-    assert!(max_files <= 12, "{max_files} files");
+    assert!(max_files <= 13, "{max_files} files");
     drop(opened);
     let (opened, _) = open(&files).unwrap();
     assert_eq!(opened.snapshot.unwrap().0, OpNumber(395));

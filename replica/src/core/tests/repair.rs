@@ -1,0 +1,232 @@
+//! Tests of members whose states are known to differ (H1, H3).
+
+use super::network::Network;
+use super::*;
+use crate::core::state_record::Comparison;
+use crate::core::transfer::Download;
+use crate::wire::message::LOCAL;
+use crate::wire::peer::StateReport;
+
+/// Time for a round of the state check, but not for a repair after it.
+const ROUND_MS: u64 = 1200;
+
+/// Returns a group that has committed a write, and whose members repair nothing yet.
+fn group(voters: usize, bugs: PlantedBugs) -> Network {
+    let mut network = Network::new(voters, 0);
+    for replica in &mut network.replicas {
+        replica.poll_background_threads();
+        replica.restorer.is_concurrent = false;
+        replica.update_config(|config| (config.plants, config.follower_reads) = (bugs, true));
+    }
+    network.repairs = false;
+    network.run(500);
+    write(&mut network, "first");
+    network
+}
+
+fn write(network: &mut Network, key: &str) {
+    let (now, client) = (network.now, 1 + network.leader().log().last_op().0);
+    submit(network.leader(), now, client, 1, &encoded(Command::Set { key: key.as_bytes(), value: b"v" }));
+    network.run(50);
+}
+
+/// Applies a command at one member only, which changes its state and the hash of its responses.
+fn taint(network: &mut Network, member: usize, value: &str) {
+    let (replica, command) = (&mut network.replicas[member], set(value));
+    let (op, client) = (replica.applied(), u64::MAX - network.now);
+    replica.executor.service_mut().unwrap().apply(op, 0, BatchEntry::whole(client, 1, &command));
+}
+
+fn differing(network: &Network) -> Vec<usize> {
+    (0..network.replicas.len()).filter(|member| network.replicas[*member].status().state_differs).collect()
+}
+
+fn keys(network: &Network) -> Vec<u64> {
+    network.replicas.iter().map(|replica| replica.status().keys).collect()
+}
+
+fn count(network: &Network, is_wanted: impl Fn(&ReplicaEvent) -> bool) -> usize {
+    network
+        .history
+        .iter()
+        .filter(|(_, action)| matches!(action, Action::Report(event) if is_wanted(event)))
+        .count()
+}
+
+#[test]
+fn only_hash_and_responses_together_prove_a_difference() {
+    let own = StateReport { op: op(1), version: 1, digest: 1, history: 1, has_alarm: false };
+    for (version, digest, history, usual, for_store) in [
+        (1, 1, 1, Comparison::Equal, Comparison::Equal),
+        (1, 1, 2, Comparison::Equal, Comparison::Equal),
+        (1, 2, 1, Comparison::Inconclusive, Comparison::Different),
+        (1, 2, 2, Comparison::Different, Comparison::Different),
+        (2, 2, 2, Comparison::Inconclusive, Comparison::Inconclusive),
+    ] {
+        let other = StateReport { version, digest, history, ..own };
+        assert_eq!([false, true].map(|hash_suffices| own.compare(&other, hash_suffices)), [usual, for_store]);
+    }
+}
+
+#[test]
+fn differing_follower_serves_no_read() {
+    let serves = |bugs| {
+        let mut network = group(3, bugs);
+        taint(&mut network, 1, "wrong");
+        network.run(ROUND_MS);
+        assert_eq!(differing(&network), [1]);
+        let (now, follower) = (network.now, &mut network.replicas[1]);
+        submit(follower, now, 8, READ | LOCAL | 1, &get());
+        submit(follower, now, 9, READ | 1, &get());
+        let mut actions = drain(follower);
+        [1, 2].into_iter().for_each(|member| follower.on_tail(id(member), View(0), 1, op(1)));
+        actions.extend(drain(follower));
+        assert_eq!(replies(&actions).len(), 2);
+        replies(&actions).iter().any(|(_, status, _)| *status != ReplyStatus::NotLeader)
+    };
+    assert!(!serves(PlantedBugs::NONE));
+    assert!(serves(PlantedBug::DifferingMemberServesReads.into()));
+}
+
+#[test]
+fn differing_follower_votes_but_does_not_lead() {
+    let mut network = group(3, PlantedBugs::NONE);
+    taint(&mut network, 1, "wrong");
+    network.run(ROUND_MS);
+    assert_eq!(network.leader().successor_view(Some(id(1))), None);
+    network.down = ids(&[0]);
+    network.run(600);
+    assert_eq!(network.leader().config().me, id(2));
+    write(&mut network, "second");
+    assert_eq!(keys(&network)[2], 2, "the differing member completes the quorum");
+}
+
+#[test]
+fn leader_yields_only_to_a_majority_that_agrees() {
+    let outcome = |voters, values: &[&str], bugs| {
+        let mut network = group(voters, bugs);
+        values.iter().zip(1..).for_each(|(value, member)| taint(&mut network, member, value));
+        network.run(ROUND_MS);
+        (network.leader().config().me.0, differing(&network))
+    };
+    let none = PlantedBugs::NONE;
+    assert_eq!(outcome(3, &["a", "a"], none), (1, vec![0]));
+    assert_eq!(outcome(3, &["a", "b"], none), (0, vec![1, 2]));
+    assert_eq!(outcome(2, &["a"], none), (0, vec![1]));
+    assert_eq!(outcome(5, &["a", "a"], none), (0, vec![1, 2]));
+    assert_eq!(outcome(5, &["a", "b", "a", "a"], none), (1, vec![0, 2]));
+    assert_ne!(outcome(3, &["a"], PlantedBug::LeaderYieldsToOneMember.into()), (0, vec![1]));
+}
+
+/// Two members whose replays have gone wrong in the same way are in this situation.
+#[test]
+fn members_that_are_known_to_differ_outvote_nobody() {
+    let mut network = group(3, PlantedBugs::NONE);
+    for member in [1, 2] {
+        taint(&mut network, member, "wrong");
+        write(&mut network, "first");
+        network.run(2 * ROUND_MS);
+    }
+    assert_eq!((network.leader().config().me, differing(&network)), (id(0), vec![1, 2]));
+    network.repairs = true;
+    network.run(ROUND_MS);
+    assert_eq!((keys(&network), differing(&network)), (vec![1; 3], vec![]));
+}
+
+#[test]
+fn repair_keeps_the_ops_after_its_snapshot() {
+    let repair = |bugs| {
+        let mut network = group(3, bugs);
+        taint(&mut network, 1, "wrong");
+        network.run(ROUND_MS);
+        // The follower applies two further writes before the leader's snapshot arrives.
+        let bytes = network.leader().service().snapshot(op(1)).encode();
+        network.replicas[1].start_repair();
+        network.replicas[1].repair.download = None;
+        drain(&mut network.replicas[1]);
+        ["second", "third"].into_iter().for_each(|key| write(&mut network, key));
+        network.run(200);
+        let (now, follower) = (network.now, &mut network.replicas[1]);
+        assert_eq!(follower.applied(), op(3));
+        follower.repair.download.insert(Download::new(&follower.ctx)).request(&mut follower.ctx, id(0));
+        let total_bytes = bytes.len() as u64;
+        receive(
+            follower,
+            now,
+            0,
+            PeerMessage::SnapshotChunk { view: View(0), op: op(1), total_bytes, offset: 0, bytes },
+        );
+        follower.on_tick(now + 2 * MS);
+        if bugs != PlantedBugs::NONE {
+            follower.state.unchecked();
+        }
+        follower.on_frozen(now, 0);
+        assert!(
+            !follower.is_state_loaded() || bugs != PlantedBugs::NONE,
+            "local reads wait for the later ops"
+        );
+        let kept = std::iter::from_fn(|| follower.next_action()).find_map(|action| match action {
+            Action::InstallLog { keep, snapshot: Some((op, _)), .. } => Some((op, keep)),
+            _ => None,
+        });
+        (network, kept)
+    };
+    let (mut network, kept) = repair(PlantedBugs::NONE);
+    assert_eq!(kept, Some((op(1), op(3))));
+    network.run(50);
+    assert_eq!((keys(&network), differing(&network)), (vec![3; 3], vec![]));
+    assert_eq!(network.replicas[1].service().digest(), network.replicas[0].service().digest());
+    assert_eq!(repair(PlantedBug::RepairDropsLoggedOps.into()).1, Some((op(1), op(1))));
+}
+
+#[test]
+fn repairs_back_off() {
+    let mut network = group(3, PlantedBugs::NONE);
+    network.repairs = true;
+    for _ in 0..200 {
+        taint(&mut network, 1, "wrong");
+        write(&mut network, "first");
+        network.run(150);
+    }
+    // Without a backoff, 40 s would allow 20.
+    let repairs = count(&network, |event| matches!(event, ReplicaEvent::Repairs { .. }));
+    assert!((4..=5).contains(&repairs), "{repairs}");
+    assert_eq!(network.replicas[1].status().counters.snapshots_refused, 0);
+}
+
+#[test]
+fn differing_member_passes_its_state_on_to_nobody() {
+    let mut network = group(3, PlantedBugs::NONE);
+    taint(&mut network, 1, "wrong");
+    network.run(ROUND_MS);
+    let (now, follower) = (network.now, &mut network.replicas[1]);
+    follower.store_snapshot();
+    assert_eq!(deliver(follower, now, 2, PeerMessage::GetSnapshot { op: op(0), offset: 0 }), []);
+}
+
+#[test]
+fn group_without_a_voter_that_may_lead_waits_for_the_operator() {
+    let mut network = group(3, PlantedBugs::NONE);
+    taint(&mut network, 1, "a");
+    taint(&mut network, 2, "b");
+    network.run(ROUND_MS);
+    let refusal = ChangeProgress::Refused(ChangeRejection::HasLeader(id(0)));
+    assert_eq!(network.replicas[2].accept_state(false), refusal);
+    network.down = ids(&[0]);
+    network.run(10_000);
+    assert!(!network.replicas[1].is_leading() && !network.replicas[2].is_leading());
+    assert!(network.replicas[1].view() < View(12), "the elections do not spin");
+    assert!(
+        [1, 2]
+            .into_iter()
+            .all(|me| count(&network, |event| *event == ReplicaEvent::AwaitsAcceptance { me: id(me) }) > 0)
+    );
+
+    assert_eq!(network.replicas[2].accept_state(true), ChangeProgress::Possible);
+    assert_eq!(differing(&network), [1, 2]);
+    assert_eq!(network.replicas[2].accept_state(false), ChangeProgress::Done);
+    network.repairs = true;
+    network.run(3 * ROUND_MS);
+    assert_eq!((network.leader().config().me, differing(&network)), (id(2), vec![]));
+    assert_eq!(network.replicas[1].service().digest(), network.replicas[2].service().digest());
+}
