@@ -16,11 +16,11 @@ use crate::machine::StateMachine;
 use crate::wire::peer::{PeerMessage, StateReport};
 
 /// The delay of a first repair, in heartbeats and in multiples of the time that hashing the state takes. The other voters
-/// report their states meanwhile, and may show that it is the leader who differs.
-const DELAY_HEARTBEATS: u64 = 20;
+/// report their states meanwhile, and may show that it is the leader who differs. It allows for a voter that misses two rounds.
+const DELAY_HEARTBEATS: u64 = 50;
 const DELAY_PER_HASH: u64 = 10;
 /// The delay doubles with each repair, up to this many times. It starts over once the member has agreed for that long.
-const DOUBLINGS_MAX: u32 = 6;
+const DOUBLINGS_MAX: u32 = 5;
 
 #[derive(Debug, Default)]
 pub(crate) struct Repair {
@@ -82,14 +82,17 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(in crate::core) fn repair_tick(&mut self) {
-        let Self { ctx, state, repair, .. } = self;
-        if state.differs_at().is_none() {
+        if self.state.differs_at().is_none() {
             return;
         }
-        if ctx.now >= repair.announce_at {
-            repair.announce_at = ctx.now + ctx.config.heartbeat_ns;
-            ctx.broadcast(&PeerMessage::StateDiffers { needs: state.retained_after() });
+        if self.ctx.now >= self.repair.announce_at {
+            self.repair.announce_at = self.ctx.now + self.ctx.config.heartbeat_ns;
+            self.ctx.broadcast(&PeerMessage::StateDiffers { needs: self.state.retained_after() });
+            // A lost report could hide that this member belongs to a majority.
+            let counts = self.repair.download.is_none();
+            self.send_report(|_| counts);
         }
+        let Self { ctx, state, repair, .. } = self;
         let Some(download) = &mut repair.download else { return };
         // The log stays in memory for the snapshot, within the limits that the donor has for its own.
         let snapshot_bytes = download.status().map_or(0, |transfer| transfer.of_bytes);

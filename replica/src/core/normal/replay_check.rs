@@ -15,6 +15,7 @@ impl<M: StateMachine> Replica<M> {
         if !self.ctx.planted(PlantedBug::ReplayNotCompared) {
             self.state.resume_record(*self.ctx.config.meta.state_record);
         }
+        self.state_check.differs_since_start = true;
         self.report_earlier_difference();
     }
 

@@ -40,8 +40,10 @@ pub(crate) struct StateCheck {
     op: OpNumber,
     /// The leader that began the round.
     leader: ReplicaId,
-    /// Whether this replica's state was known to differ when the round began. It then reports to nobody, so that members
-    /// whose replays have gone wrong in the same way cannot outvote one that has kept its state.
+    /// Whether this replica's state has differed since its restart. It then reports to nobody, so that members whose
+    /// replays have gone wrong in the same way cannot outvote one that has kept its state.
+    pub(super) differs_since_start: bool,
+    /// Whether that held when the round began.
     only_listens: bool,
     /// Whether equal states had different responses, so that the next round is due even if no op follows.
     needs_repeat: bool,
@@ -137,7 +139,8 @@ impl<M: StateMachine> Replica<M> {
         if is_ready {
             check.early_rounds.0 -= u32::from(is_early);
             (check.has_follower_alarm, check.needs_repeat) = (false, false);
-            (check.leader, check.only_listens) = (self.state.leader(), !self.state.is_trusted());
+            check.differs_since_start &= !self.state.is_trusted();
+            (check.leader, check.only_listens) = (self.state.leader(), check.differs_since_start);
             check.reports.clear();
             (check.op, check.last_at, self.executor.pin_at) = (op, ctx.now, Some(op));
         }
@@ -188,7 +191,7 @@ impl<M: StateMachine> Replica<M> {
         reporters.without(me).iter().for_each(|from| self.compare_with(from));
     }
 
-    fn send_report(&mut self, is_wanted: impl Fn(ReplicaId) -> bool) {
+    pub(super) fn send_report(&mut self, is_wanted: impl Fn(ReplicaId) -> bool) {
         let Self { ctx, state_check: check, .. } = self;
         let Some(own) = check.reports.get(&ctx.config.me).filter(|_| !check.only_listens) else { return };
         let targets = self.peers.matching(|peer| peer.is_admitted()).without(ctx.config.me);
@@ -202,8 +205,9 @@ impl<M: StateMachine> Replica<M> {
         if theirs.op != self.state_check.op {
             return self.ctx.ignore();
         }
-        self.state_check.reports.insert(from, theirs);
-        self.compare_with(from);
+        if self.state_check.reports.insert(from, theirs) != Some(theirs) {
+            self.compare_with(from);
+        }
     }
 
     fn compare_with(&mut self, member: ReplicaId) {

@@ -118,18 +118,32 @@ fn leader_yields_only_to_a_majority_that_agrees() {
     assert_ne!(outcome(3, &["a"], PlantedBug::LeaderYieldsToOneMember.into()), (0, vec![1]));
 }
 
-/// Two members whose replays have gone wrong in the same way are in this situation.
 #[test]
-fn members_that_are_known_to_differ_outvote_nobody() {
+fn members_whose_replays_differ_outvote_nobody() {
     let mut network = group(3, PlantedBugs::NONE);
     for member in [1, 2] {
         taint(&mut network, member, "wrong");
-        write(&mut network, "first");
-        network.run(2 * ROUND_MS);
+        let replica = &mut network.replicas[member];
+        replica.ctx.config.meta.state_record.differs_at = Some(op(1));
+        replica.resume_state_record();
     }
+    network.run(3 * ROUND_MS);
     assert_eq!((network.leader().config().me, differing(&network)), (id(0), vec![1, 2]));
     network.repairs = true;
     network.run(ROUND_MS);
+    assert_eq!((keys(&network), differing(&network)), (vec![1; 3], vec![]));
+}
+
+#[test]
+fn majority_prevails_although_one_of_it_misses_a_round() {
+    let mut network = group(3, PlantedBugs::NONE);
+    network.repairs = true;
+    taint(&mut network, 0, "wrong");
+    network.replicas[2].ctx.polls_restores = false;
+    network.run(ROUND_MS);
+    assert_eq!(differing(&network), [1]);
+    network.replicas[2].ctx.polls_restores = true;
+    network.run(6 * ROUND_MS);
     assert_eq!((keys(&network), differing(&network)), (vec![1; 3], vec![]));
 }
 
@@ -188,9 +202,9 @@ fn repairs_back_off() {
         write(&mut network, "first");
         network.run(150);
     }
-    // Without a backoff, 40 s would allow 20.
+    // Without a backoff, 40 s would allow 11.
     let repairs = count(&network, |event| matches!(event, ReplicaEvent::Repairs { .. }));
-    assert!((4..=5).contains(&repairs), "{repairs}");
+    assert!((3..=4).contains(&repairs), "{repairs}");
     assert_eq!(network.replicas[1].status().counters.snapshots_refused, 0);
 }
 
@@ -226,7 +240,7 @@ fn group_without_a_voter_that_may_lead_waits_for_the_operator() {
     assert_eq!(differing(&network), [1, 2]);
     assert_eq!(network.replicas[2].accept_state(false), ChangeProgress::Done);
     network.repairs = true;
-    network.run(3 * ROUND_MS);
+    network.run(4 * ROUND_MS);
     assert_eq!((network.leader().config().me, differing(&network)), (id(2), vec![]));
     assert_eq!(network.replicas[1].service().digest(), network.replicas[2].service().digest());
 }
