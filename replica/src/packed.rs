@@ -1,5 +1,6 @@
 //! The encoding of application values: MessagePack with field names.
 
+mod deserializer;
 pub(crate) mod ignored_fields;
 mod some_null;
 
@@ -30,7 +31,7 @@ pub(crate) const SOME_NULL: &str = "it holds a value such as `Some(None)`, `Some
 /// because serde hides them.
 pub fn unpack<T: DeserializeOwned>(bytes: &mut dyn Read) -> Result<T, RestoreError> {
     let input = Input::new(bytes);
-    decode(input.wrap(&mut rmp_serde::Deserializer::new(&input)))
+    deserializer::decode(&mut rmp_serde::Deserializer::new(&input), Some(&input))
 }
 
 /// Like [`unpack`] for a request, without copying strings to a buffer first. It ignores what follows the value.
@@ -42,15 +43,7 @@ pub(crate) fn unpack_slice<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Resto
 pub(crate) fn decode<'de, T: DeserializeOwned>(
     reader: impl serde::Deserializer<'de>,
 ) -> Result<T, RestoreError> {
-    let mut unknown = None;
-    let value = serde_ignored::deserialize(reader, |path| {
-        unknown.get_or_insert_with(|| path.to_string());
-    })
-    .map_err(|error| RestoreError::Unreadable(error.to_string()))?;
-    match unknown {
-        None => Ok(value),
-        Some(field) => Err(unknown_field(&field)),
-    }
+    deserializer::decode(reader, None)
 }
 
 fn unknown_field(field: &str) -> RestoreError {

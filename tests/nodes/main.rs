@@ -16,6 +16,7 @@ mod kernel;
 mod leaks;
 mod lifecycle;
 mod local_reads;
+mod map_keys;
 mod membership;
 mod on_disk;
 mod planned_stop;

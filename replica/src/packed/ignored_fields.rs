@@ -1,4 +1,4 @@
-//! Finds the unknown fields that `serde_ignored` cannot see.
+//! Finds the unknown fields that the [deserializer](super::deserializer) cannot see.
 //!
 //! Serde buffers internally tagged enums, untagged enums and flattened structs, and drops their unknown fields silently. Such a field
 //! is missing when the decoded value is encoded again. So are aliases and fields under `skip_serializing_if`, which are harmless.

@@ -13,7 +13,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-pub(super) use self::de::Input;
+pub(super) use self::de::{Input, Next};
 pub(super) use self::ser::Tracker;
 
 /// The type of the extension. Its two bytes are the number of `Some`s around the null, and the [`leading_options`] of the
@@ -24,7 +24,7 @@ const EXTENSION: u8 = b'S';
 ///
 /// A field with `deserialize_with` often supplies the outer `Some` itself, so that an absent field differs from null. It then
 /// asks the decoder for one `Option` fewer than its encoder has written, and only the types show that.
-fn leading_options<T: ?Sized>() -> u8 {
+pub(super) fn leading_options<T: ?Sized>() -> u8 {
     let option = std::any::type_name::<Option<()>>().trim_end_matches("()>");
     let mut name = std::any::type_name::<T>();
     std::iter::from_fn(|| name.strip_prefix(option).map(|rest| name = rest)).count() as u8

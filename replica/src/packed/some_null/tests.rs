@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use fastrand::Rng;
 use serde::de::DeserializeOwned;
@@ -65,6 +66,69 @@ fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(input: D) -> Result<O
     T::deserialize(input).map(Some)
 }
 
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Point {
+    x: u8,
+    y: Option<u8>,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Id([u8; 4]);
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum Variants {
+    Unit,
+    Newtype(u8),
+    Tuple(u8, u8),
+    Struct { point: Point },
+}
+
+/// Defines `Keyed`, which has a map for each type of key, and a function that draws one.
+macro_rules! keyed_maps {
+    ($($name:ident($key:ty) = $draw:expr,)*) => {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        enum Keyed {
+            $($name(BTreeMap<$key, Shape>),)*
+        }
+
+        fn keyed(rng: &mut Rng, value: impl Fn(&mut Rng) -> Shape) -> Keyed {
+            let kinds: &[&dyn Fn(&mut Rng) -> Keyed] = &[$(&|rng| {
+                let key: fn(&mut Rng) -> $key = $draw;
+                Keyed::$name((0..rng.u8(1..4)).map(|_| (key(rng), value(rng))).collect())
+            }),*];
+            kinds[rng.usize(..kinds.len())](rng)
+        }
+    };
+}
+
+keyed_maps! {
+    Unit(()) = |_| (),
+    Bool(bool) = Rng::bool,
+    Char(char) = |rng| rng.char(..),
+    Number(i64) = |rng| rng.i64(..),
+    Wide(u128) = |rng| rng.u128(..),
+    Bytes(bytes::Bytes) = |rng| vec![0xff, rng.u8(..)].into(),
+    List(Vec<u8>) = |rng| vec![7; rng.usize(..3)],
+    Tuple((u8, String)) = |rng| (rng.u8(..), "é".into()),
+    Array([u8; 2]) = |rng| [rng.u8(..); 2],
+    Newtype(Id) = |rng| Id([rng.u8(..); 4]),
+    Struct(Point) = point,
+    Map(BTreeMap<(u8, u8), u8>) = |rng| [((rng.u8(..), 0), 1)].into(),
+    Twice(Option<Option<u8>>) = |rng| maybe(rng, |rng| maybe(rng, |rng| rng.u8(..))),
+    Ip(Ipv4Addr) = |rng| rng.u32(..).into(),
+    Socket(SocketAddr) = |rng| ([rng.u8(..); 16], rng.u16(..)).into(),
+    Enum(Variants) = |rng| match rng.u8(..4) {
+        0 => Variants::Unit,
+        1 => Variants::Newtype(rng.u8(..)),
+        2 => Variants::Tuple(rng.u8(..), 0),
+        _ => Variants::Struct { point: point(rng) },
+    },
+}
+
+fn point(rng: &mut Rng) -> Point {
+    Point { x: rng.u8(..), y: maybe(rng, |rng| rng.u8(..)) }
+}
+
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 enum Shape {
     Empty,
@@ -83,6 +147,7 @@ enum Shape {
     Adjacent(Adjacent),
     Untagged(Untagged),
     Patch(Patch),
+    Keyed(Keyed),
 }
 
 fn maybe<T>(rng: &mut Rng, value: impl FnOnce(&mut Rng) -> T) -> Option<T> {
@@ -95,7 +160,7 @@ fn shape(rng: &mut Rng, depth: u8) -> Shape {
     let fields =
         |rng: &mut Rng| Fields { twice: twice(rng), skipped: maybe(rng, |rng| maybe(rng, Rng::bool)) };
     let next = |rng: &mut Rng| shape(rng, depth + 1);
-    match rng.u8(..if depth < 3 { 18 } else { 15 }) {
+    match rng.u8(..if depth < 3 { 21 } else { 15 }) {
         0 => Shape::Empty,
         1 => {
             // These bytes look like the extension.
@@ -125,7 +190,8 @@ fn shape(rng: &mut Rng, depth: u8) -> Shape {
         14 => Shape::Patch(Patch { email: twice(rng).map(|email| email.map(|n| n.to_string())) }),
         15 => Shape::Pair(Pair(maybe(rng, |_| ()), next(rng).into())),
         16 => Shape::Struct { fields: fields(rng), next: maybe(rng, next).map(Box::new) },
-        _ => Shape::List((0..rng.u8(..4)).map(|_| next(rng)).collect()),
+        17 => Shape::List((0..rng.u8(..4)).map(|_| next(rng)).collect()),
+        _ => Shape::Keyed(keyed(rng, next)),
     }
 }
 
@@ -206,4 +272,24 @@ fn request_survives_or_is_refused() {
         }
     }
     assert!((300..2000).contains(&refused), "{refused}");
+}
+
+#[test]
+fn unknown_field_is_refused_in_a_key_and_below_any_key() {
+    #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize)]
+    struct Newer {
+        x: u8,
+        height: u8,
+    }
+
+    fn assert_refused<T: DeserializeOwned + Debug>(value: impl Serialize) {
+        let bytes = released(&value);
+        for decoded in [unpack::<T>(&mut &bytes[..]), unpack_slice(&bytes)] {
+            assert!(decoded.unwrap_err().to_string().ends_with("does not know the field height"));
+        }
+    }
+
+    let newer = || Newer { x: 1, height: 2 };
+    assert_refused::<BTreeMap<Point, u8>>(BTreeMap::from([(newer(), 1)]));
+    assert_refused::<BTreeMap<(u8, u8), Option<Point>>>(BTreeMap::from([((1, 2), Some(newer()))]));
 }
