@@ -149,6 +149,9 @@ pub trait StateMachine: Any + Send {
     /// last, so [`Self::restore`] must bound any length that it reads from the snapshot before allocating. If
     /// the snapshot is corrupt or its transfer is abandoned, reading the snapshot may fail and the new
     /// machine is dropped.
+    ///
+    /// With this promise, a member also restores each snapshot on trial before it compacts the log, unless the snapshot has a
+    /// [verifier](Image::with_verifier) or a second copy of the state may not fit the memory. If the trial fails, the member keeps its log.
     fn restores_concurrently(&self) -> bool {
         false
     }

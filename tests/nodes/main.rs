@@ -32,6 +32,7 @@ mod slow_machine;
 mod snapshots;
 mod status;
 mod sync;
+mod trial_restore;
 mod tutorial;
 mod unknown_fields;
 mod upgrades;

@@ -129,6 +129,11 @@ impl<M: StateMachine> Replica<M> {
         self.executor.idle_service()
     }
 
+    /// Returns the factory of the state machines, if a new one may be restored while the current one is in use.
+    pub(crate) fn concurrent_factory(&self) -> Option<crate::machine::Factory<M>> {
+        self.restorer.is_concurrent.then(|| self.restorer.factory.clone())
+    }
+
     /// Whether a state machine job is in progress.
     pub fn is_job_running(&self) -> bool {
         self.executor.is_running()

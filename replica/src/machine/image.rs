@@ -74,7 +74,8 @@ impl Image {
     ///
     /// `verify` gets the arguments of [`StateMachine::restore`](crate::StateMachine::restore) on a background thread, after this image was dropped. It must read
     /// the whole image and must not touch the live state. Restoring into a scratch machine is enough.
-    /// An [`App`](crate::App) has a verifier already.
+    /// An [`App`](crate::App) has a verifier already. Without one, the member restores the snapshot on trial if
+    /// [`restores_concurrently`](crate::StateMachine::restores_concurrently) and its memory allow that. Otherwise it warns, and compacts the log anyway.
     #[must_use]
     pub fn with_verifier(
         self,

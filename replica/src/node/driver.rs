@@ -31,6 +31,7 @@ pub(super) mod standby;
 mod status;
 mod tasks;
 mod timer;
+mod trial_restore;
 mod volume;
 pub(super) mod watch;
 mod work;
@@ -64,6 +65,7 @@ use self::snapshots::SnapshotError;
 use self::tasks::Tasks;
 pub(super) use self::tasks::{LocalState, Task};
 use self::timer::StepTimer;
+use self::trial_restore::TrialRestore;
 use self::volume::VolumeWatch;
 use self::work::{Host, run_work, work_and_send};
 use crate::client::calls::Calls;
@@ -157,6 +159,8 @@ pub(crate) struct Driver {
     persistence: Persistence,
     encoder: Box<dyn Encoder>,
     pub(super) background: background::Background,
+    /// `None` for a state machine on disk, whose stored snapshots only name its files.
+    trial_restore: Option<TrialRestore>,
     inbox: Inbox,
     events: Events,
     /// The clients in this process, until the node stops.
@@ -213,6 +217,7 @@ impl Driver {
             addresses,
             reachability,
             memory: None,
+            trial_restore: state_dirs.is_none().then(|| TrialRestore::new(replica.concurrent_factory())),
             volume,
             remote_transfer: None,
             pacer: SnapshotPacer::default(),
@@ -431,6 +436,9 @@ impl Driver {
             other => other.and_then(Result::err),
         };
         self.background.poll(&mut self.replica, &mut self.events, now);
+        if let Some(warning) = self.trial_restore.as_ref().and_then(TrialRestore::take_warning) {
+            self.events.warn(warning);
+        }
         if self.persistence.storage.take_snapshot_overflow() {
             self.replica.on_snapshot_discarded();
             self.persistence.has_snapshot_overflow = true;

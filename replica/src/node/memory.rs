@@ -3,6 +3,7 @@
 //! The state's size is an estimate, and snapshots, logs, clients and the application need memory too. A member
 //! therefore watches the memory in use, and lowers the state limit that it reports to its leader as that runs out.
 
+use std::fmt;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -37,6 +38,26 @@ fn usable_limit(configured: u64, state_bytes: u64, free_bytes: i64) -> u64 {
     if usable >= configured { configured } else { usable / STEP_BYTES * STEP_BYTES }
 }
 
+/// Measures how much more memory the process can safely take. That can take milliseconds.
+#[derive(Clone)]
+pub(crate) struct FreeMemory(Arc<dyn Fn() -> i64 + Send + Sync>);
+
+impl FreeMemory {
+    pub(crate) fn new(measure: impl Fn() -> i64 + Send + Sync + 'static) -> Self {
+        Self(Arc::new(measure))
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        (self.0)().try_into().unwrap_or(0)
+    }
+}
+
+impl fmt::Debug for FreeMemory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("FreeMemory")
+    }
+}
+
 /// Samples the free memory on a thread of its own, because reading a cgroup's statistics can take milliseconds.
 #[derive(Debug)]
 pub(crate) struct MemoryWatch {
@@ -44,6 +65,8 @@ pub(crate) struct MemoryWatch {
     pub configured: u64,
     /// Whether `configured` is the default, which follows the memory limit.
     pub is_default: bool,
+    /// For other threads. Where the free memory is unknown, it stands at the state limit, which leaves room for copies of the state.
+    pub free: FreeMemory,
     sample: Arc<AtomicI64>,
     /// The default state limit at the last sample, or 0 if it is unknown.
     default_bytes: Arc<AtomicU64>,
@@ -55,23 +78,36 @@ impl MemoryWatch {
         let (sample, (_shutdown, stopped)) = (Arc::new(AtomicI64::new(NO_SAMPLE)), channel());
         let default_bytes = Arc::<AtomicU64>::default();
         let (latest, latest_default) = (Arc::clone(&sample), Arc::clone(&default_bytes));
+        let free_bytes =
+            move || limits::free_bytes(Path::new("/"), sharing.members as u64 * sharing.map_bytes);
+        let free = FreeMemory::new(move || free_bytes().unwrap_or(configured.try_into().unwrap_or(i64::MAX)));
         std::thread::Builder::new().name("electrode-memory".into()).spawn(move || {
             while stopped.recv_timeout(SAMPLE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let default = available_bytes().map_or(0, |memory| sharing.state_bytes_max(memory));
                 latest_default.store(default, Ordering::Relaxed);
-                let free_bytes =
-                    limits::free_bytes(Path::new("/"), sharing.members as u64 * sharing.map_bytes);
-                latest.store(free_bytes.unwrap_or(NO_SAMPLE), Ordering::Relaxed);
+                latest.store(free_bytes().unwrap_or(NO_SAMPLE), Ordering::Relaxed);
             }
         })?;
-        Ok(Self { configured, is_default, sample, default_bytes, _shutdown })
+        Ok(Self { configured, is_default, free, sample, default_bytes, _shutdown })
     }
 
     /// Takes the samples that a simulation stores in `sample`.
     #[cfg(feature = "simulation")]
     pub(crate) fn simulated(configured: u64, sample: Arc<AtomicI64>) -> Self {
         sample.store(NO_SAMPLE, Ordering::Relaxed);
-        Self { configured, is_default: false, sample, default_bytes: Arc::default(), _shutdown: channel().0 }
+        let latest = Arc::clone(&sample);
+        let free = FreeMemory::new(move || match latest.load(Ordering::Relaxed) {
+            NO_SAMPLE => configured as i64,
+            bytes => bytes,
+        });
+        Self {
+            configured,
+            is_default: false,
+            free,
+            sample,
+            default_bytes: Arc::default(),
+            _shutdown: channel().0,
+        }
     }
 
     /// Lets the default follow a change of the memory limit, and returns it if it has changed.
@@ -98,8 +134,14 @@ mod tests {
     fn only_the_default_follows_the_memory_limit() {
         for (is_default, expected) in [(true, 500), (false, 100)] {
             let (sample, default_bytes) = (Arc::new(i64::MAX.into()), Arc::new(500.into()));
-            let mut watch =
-                MemoryWatch { configured: 100, is_default, sample, default_bytes, _shutdown: channel().0 };
+            let mut watch = MemoryWatch {
+                configured: 100,
+                is_default,
+                free: FreeMemory::new(|| 0),
+                sample,
+                default_bytes,
+                _shutdown: channel().0,
+            };
             assert_eq!(watch.follow_memory_limit(), is_default.then_some(500));
             assert_eq!((watch.follow_memory_limit(), watch.poll(|| 0)), (None, Some(expected)));
         }

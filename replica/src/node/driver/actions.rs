@@ -141,6 +141,10 @@ impl Driver {
                 }
                 Action::Acknowledge { .. } => {}
                 Action::EncodeSnapshot(mut snapshot) => {
+                    if let Some(trial) = self.trial_restore.as_ref().filter(|_| !snapshot.is_streamed) {
+                        let memory = self.memory.as_ref().map(|watch| watch.free.clone());
+                        trial.add_to(&mut snapshot, self.replica.state_bytes(), memory);
+                    }
                     self.background
                         .supervise(&mut snapshot.image, snapshot.is_streamed.then_some(snapshot.op));
                     if snapshot.is_streamed {

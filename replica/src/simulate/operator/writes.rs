@@ -189,6 +189,11 @@ impl StateMachine for Writes {
         Image::new(1 + self.data_bytes, move |out| out.write_all(&bytes))
     }
 
+    /// Half of the seeds restore each stored snapshot on trial (D11).
+    fn restores_concurrently(&self) -> bool {
+        self.defect.is_some()
+    }
+
     fn restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
         let mut bytes = Vec::new();
         image.read_to_end(&mut bytes)?;

@@ -202,7 +202,12 @@ impl DiskStorage {
             plants: options.plants,
         };
         let thread = |name: &str, worker: Box<dyn FnOnce() + Send>| {
-            thread::Builder::new().name(name.into()).spawn(worker).map_err(io_error("starting a thread for"))
+            // Snapshots are encoded and verified by the application's code.
+            thread::Builder::new()
+                .name(name.into())
+                .stack_size(crate::machine::STACK_BYTES)
+                .spawn(worker)
+                .map_err(io_error("starting a thread for"))
         };
         let spawn_writer = || {
             let (shared, writer) = (Arc::clone(&shared), Arc::clone(&writer));
