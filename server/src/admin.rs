@@ -2,7 +2,7 @@
 
 pub mod adopt;
 pub mod backup;
-mod backup_file;
+pub(crate) mod backup_file;
 pub mod bootstrap;
 pub mod check;
 pub mod client;

@@ -41,7 +41,7 @@ fn backup_and_restore_work_in_a_pipe_and_keep_scripts() {
     write_keys(&mut old.client().unwrap(), 100);
     let sha = connect_redis(&old, 0).call(&["SCRIPT", "LOAD", "return 7"]);
     let mut backup = KillOnDrop(command(&old, "backup -").stdout(Stdio::piped()).spawn().unwrap());
-    let restored = succeed(command(&new, "restore -").stdin(backup.0.stdout.take().unwrap()));
+    let restored = succeed(command(&new, "restore --merge -").stdin(backup.0.stdout.take().unwrap()));
     assert_eq!(stdout(&restored), "100 keys were written, 0 had expired\n1 script was loaded\n");
     assert_eq!(backup.exit_code(), Some(0));
     assert_keys(&mut new.client().unwrap(), 100);

@@ -3,6 +3,7 @@
 mod adopt;
 mod files;
 mod identity;
+mod new_group;
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -24,6 +25,13 @@ fn expect_failure(output: &Output) -> String {
     stderr(output)
 }
 
+fn file_names(dir: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(dir).unwrap();
+    let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    names.sort();
+    names
+}
+
 #[test]
 fn backup_restores_into_another_cluster() {
     let temp = tempfile::tempdir().unwrap();
@@ -42,19 +50,25 @@ fn backup_restores_into_another_cluster() {
     assert!(expect_success(&run("backup", &old, &[], &file)).contains("replacing the existing file"));
     assert!(expect_failure(&run("backup", &old, &[], temp.path())).contains("specify a file name"));
     assert!(expect_failure(&run("backup", &old, &["--from", "7"], &file)).contains("lists replicas 0 to 2"));
-    let error = expect_failure(&run("restore", &old, &[], &old.config_path()));
+    let error = expect_failure(&run("restore", &old, &["--merge"], &old.config_path()));
     assert!(
         error.contains("cannot be restored: not a snapshot. Use a file created by `paxos-demo backup`"),
         "{error}"
     );
-    assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 1, "no partial file is left behind");
+    assert_eq!(
+        file_names(temp.path()),
+        [".store.backup.lineage", "store.backup"],
+        "no other file is left behind"
+    );
 
     let new = start(Spec { durability: Durability::Disk, ..loopback(5) });
-    assert!(expect_success(&run("restore", &new, &[], &file)).contains("keys were written"));
     let mut client = new.client().unwrap();
+    let error = expect_failure(&run("restore", &new, &[], &file));
+    assert!(error.contains("needs --merge") && error.contains("replica --restore"), "{error}");
+    assert_eq!(client.get(b"long").unwrap(), None);
+    assert!(expect_success(&run("restore", &new, &["--merge"], &file)).contains("keys were written"));
     assert_keys(&mut client, KEYS);
     assert_eq!(client.get(b"long").unwrap().as_deref(), Some(&long[..]));
-    assert!(expect_failure(&run("restore", &new, &[], &file)).contains("--merge"));
     expect_success(&run("restore", &new, &["--merge"], &file));
 
     // Two of the three replicas are lost permanently.
@@ -124,7 +138,7 @@ fn backup_reads_a_stopped_replicas_directory() {
     assert!(half > all / 4 && half < all, "{half} of {all} bytes");
 
     let new = start(loopback(3));
-    expect_success(&run("restore", &new, &[], &file));
+    expect_success(&run("restore", &new, &["--merge"], &file));
     let mut client = new.client().unwrap();
     assert_keys(&mut client, KEYS);
 }
@@ -149,21 +163,20 @@ fn new_cluster_adopts_survivor() {
     let spawn = |command: &mut Command| {
         KillOnDrop(command.current_dir(&temp).stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap())
     };
-    let mut adopt =
-        spawn(Command::new(program()).args(["adopt", "--config"]).arg(old_config).args(flags).arg(&file));
-    wait_until("the survivor's state", || file.exists() && into.exists());
+    let output = run("adopt", &old, &flags, &file);
+    expect_success(&output);
+    assert!(stderr(&output).contains(&format!("--restore {}", file.display())), "{output:?}");
     assert!(expect_failure(&run("adopt", &old, &flags, &file)).contains("already exists"));
     old.kill(2).unwrap();
     let _new = [0, 1, 2].map(|id| {
-        let line = format!("replica --config new.toml --id {id} --data-dir {id} --bootstrap --backend udp");
+        let line = format!(
+            "replica --config new.toml --id {id} --data-dir {id} --restore last.backup --backend udp"
+        );
         spawn(Command::new(program()).args(line.split(' ')))
     });
-    assert!(wait_for("adopt to exit", || adopt.0.try_wait().unwrap()).success());
-    assert_eq!(
-        expect_success(&crate::common::run(&["client", "--config", into.to_str().unwrap(), "get", "key"]))
-            .trim(),
-        "value"
-    );
+    let get =
+        || into_result(crate::common::run(&["client", "--config", into.to_str().unwrap(), "get", "key"]));
+    assert_eq!(wait_for("the new group", || get().ok()).trim(), "value");
     assert!(
         old.statuses(std::time::Duration::from_millis(200)).unwrap().iter().all(Option::is_none),
         "the new group ignores clients of the old one"

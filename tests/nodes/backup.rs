@@ -1,5 +1,8 @@
 //! Backup, restore and disaster recovery, through the documented API alone.
 
+mod kept;
+mod mark;
+
 use std::fs;
 use std::io::{self, Read};
 use std::path::PathBuf;
@@ -256,7 +259,7 @@ fn backup_of_a_damaged_log_does_not_replace_a_later_one() {
     let mut corrupt = fs::read(&file).unwrap();
     *corrupt.last_mut().unwrap() ^= 1;
     fs::write(&file, corrupt).unwrap();
-    assert!(save().unwrap().op < complete.op, "a corrupt backup is not worth keeping");
+    assert!(save().unwrap().op < complete.op, "a corrupt backup does not stop the new one");
 }
 
 #[test]

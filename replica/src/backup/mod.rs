@@ -1,6 +1,8 @@
 //! Backups of any state machine. A backup is an encoded [snapshot](crate::core::snapshot).
 
 mod error;
+pub(crate) mod lineage;
+mod mark;
 mod pending;
 mod replay;
 mod restore;
@@ -8,9 +10,12 @@ mod source;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
+use std::{fmt, io};
 
 pub use self::error::BackupError;
+pub(crate) use self::mark::{marked_restore, store_for_first_start};
 pub(crate) use self::restore::Restore;
 pub use self::source::BackupSource;
 use crate::core::CLIENT_SESSIONS_MAX;
@@ -18,6 +23,7 @@ use crate::core::service::Service;
 use crate::core::snapshot::encoded::{self, ReadChunks, Summary};
 use crate::machine::{StateMachine, catch_app_panic};
 use crate::machine_id;
+use crate::storage::files::{FileReader, Files, read_from};
 
 /// Describes a backup.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -56,11 +62,23 @@ impl BackupInfo {
 ///     Ok(backup.load(Typed(A::default()))?.0)
 /// }
 /// ```
-#[derive(Debug)]
 pub struct Backup {
     path: PathBuf,
-    file: File,
+    file: Arc<dyn FileReader>,
     summary: Summary,
+}
+
+// A panic leaves nothing behind in a backup, because it is only read.
+impl std::panic::UnwindSafe for Backup {}
+impl std::panic::RefUnwindSafe for Backup {}
+
+impl fmt::Debug for Backup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Backup")
+            .field("path", &self.path)
+            .field("summary", &self.summary)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Backup {
@@ -72,13 +90,25 @@ impl Backup {
     /// [`BackupError::Corrupt`] if the file is damaged, truncated or not a backup, and [`BackupError::Io`] if it cannot be read.
     #[doc(alias = "verify")]
     pub fn open(path: impl AsRef<Path>) -> Result<Self, BackupError> {
-        let path = path.as_ref().to_owned();
+        let path = path.as_ref();
+        Self::verify(path.to_owned(), || match path.metadata()?.is_file() {
+            true => Ok(Arc::new(File::open(path)?)),
+            false => Err(io::Error::other("not a regular file")),
+        })
+    }
+
+    /// Like [`Self::open`], for a file in a data directory.
+    pub(crate) fn open_in(files: &dyn Files, name: &str) -> Result<Self, BackupError> {
+        Self::verify(files.path(name), || files.open_reader(name))
+    }
+
+    fn verify(
+        path: PathBuf,
+        open: impl FnOnce() -> io::Result<Arc<dyn FileReader>>,
+    ) -> Result<Self, BackupError> {
         let read = || {
-            if !path.metadata()?.is_file() {
-                return Err(std::io::Error::other("not a regular file"));
-            }
-            let file = File::open(&path)?;
-            Ok((encoded::check(&file, file.metadata()?.len())?, file))
+            let file = open()?;
+            Ok((encoded::check(read_from(&*file, 0), file.length()?)?, file))
         };
         let (summary, file) = read().map_err(BackupError::file("read", &path))?;
         Ok(Self { summary: summary.map_err(BackupError::Corrupt)?, path, file })
@@ -112,7 +142,7 @@ impl Backup {
         if !machine_id::may_load(contents, machine_id::snapshot_tag(&expected).unwrap_or(0)) {
             return Err(BackupError::WrongMachine { expected });
         }
-        let mut chunks = ReadChunks::new(encoded::from_start(&self.file), total_bytes);
+        let mut chunks = ReadChunks::new(read_from(&*self.file, 0), total_bytes);
         let restored = Service::restore_chunks(machine, &mut chunks, total_bytes, CLIENT_SESSIONS_MAX);
         chunks.finish().map_err(BackupError::file("read", &self.path))?;
         Ok(restored.map_err(BackupError::Undecodable)?.0)

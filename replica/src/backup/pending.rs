@@ -4,14 +4,16 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use electrode::internal::sys::files::FILE_MODE;
 
 use crate::core::snapshot::MAGIC;
+use crate::util::random_id;
 
 /// A temporary file in the target's directory. It is removed on drop, unless it was committed.
 pub(super) struct PendingFile {
-    target: PathBuf,
+    pub target: PathBuf,
     pub path: PathBuf,
     /// Locked, because a second backup would truncate the file that this one is about to rename.
     pub file: File,
@@ -49,10 +51,28 @@ impl PendingFile {
         Ok(Self { target, path, file })
     }
 
+    /// Gives the target a second name, and returns it. The time and a random number keep that name from ever being used again.
+    pub(crate) fn keep_target(&self) -> io::Result<PathBuf> {
+        let seconds = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let mut kept = self.target.clone();
+        kept.as_mut_os_string().push(format!(".kept-{seconds}-{:08x}", random_id() as u32));
+        match fs::hard_link(&self.target, &kept) {
+            // Some file systems have no links, and Linux refuses one to another user's file.
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => fs::rename(&self.target, &kept)?,
+            linked => linked?,
+        }
+        // A power loss must not undo this and keep the replacement.
+        self.sync_directory().map(|()| kept)
+    }
+
     /// Replaces the target. The replacement is durable when this returns.
     pub(crate) fn commit(self) -> io::Result<()> {
         self.file.sync_all()?;
         fs::rename(&self.path, &self.target)?;
+        self.sync_directory()
+    }
+
+    fn sync_directory(&self) -> io::Result<()> {
         let parent = self.target.parent().filter(|parent| !parent.as_os_str().is_empty());
         match File::open(parent.unwrap_or(Path::new("."))) {
             Ok(directory) => directory.sync_all(),

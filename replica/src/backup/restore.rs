@@ -13,28 +13,43 @@ use crate::core::ReplicaMeta;
 use crate::core::service::Service;
 use crate::core::snapshot::{SnapshotError, encoded};
 use crate::machine::StateMachine;
+use crate::storage::files::{Files, RealFiles, read_from};
 use crate::storage::{self, Opened};
 
 /// The highest op number that a backup may have. It leaves the new group half of the 48-bit op numbers.
 const OP_MAX: u64 = 1 << 47;
 
 pub(crate) struct Restore {
-    backup: Backup,
+    pub(super) backup: Backup,
     dir: Option<PathBuf>,
 }
 
 impl Restore {
     /// Checks the backup and the data directory, and changes neither.
     pub(crate) fn prepare(file: &Path, dir: Option<&Path>) -> Result<Self, BackupError> {
-        let restore = Self { backup: Backup::open(file)?, dir: dir.map(Path::to_owned) };
-        if !(1..=OP_MAX).contains(&restore.backup.summary.op) {
-            return Err(BackupError::Corrupt(SnapshotError::Inconsistent("its op number is out of range")));
-        }
+        let restore = Self::new(Backup::open(file)?, dir.map(Path::to_owned))?;
         if let Some(dir) = dir.filter(|dir| dir.is_dir()) {
-            let (is_first_start, meta) = storage::read_start_state(dir)?;
-            restore.check_unused(is_first_start, &meta)?;
+            restore.check_directory(&RealFiles::open_read_only(dir)?)?;
         }
         Ok(restore)
+    }
+
+    /// Like [`Self::prepare`], for a directory that the caller has locked.
+    pub(crate) fn prepare_in(backup: Backup, files: &dyn Files) -> Result<Self, BackupError> {
+        let restore = Self::new(backup, Some(files.path("").components().collect()))?;
+        restore.check_directory(files).map(|()| restore)
+    }
+
+    fn new(backup: Backup, dir: Option<PathBuf>) -> Result<Self, BackupError> {
+        if !(1..=OP_MAX).contains(&backup.summary.op) {
+            return Err(BackupError::Corrupt(SnapshotError::Inconsistent("its op number is out of range")));
+        }
+        Ok(Self { backup, dir })
+    }
+
+    fn check_directory(&self, files: &dyn Files) -> Result<(), BackupError> {
+        let (is_first_start, meta) = storage::read_start_state(files)?;
+        self.check_unused(is_first_start, &meta)
     }
 
     fn cluster_id(&self) -> u64 {
@@ -76,8 +91,7 @@ impl Restore {
             let bytes = checkpoint.map_err(BackupError::io("sync the state machine"))?.encode();
             stored.storage.install(View(0), OpNumber(0), Some((op, bytes)), &[])?;
         } else if durable && stored.snapshot.is_none() {
-            let (mut staged, open) =
-                (stored.storage.snapshot_staging().begin(), || encoded::from_start(file));
+            let (mut staged, open) = (stored.storage.snapshot_staging().begin(), || read_from(&**file, 0));
             encoded::copy_without_membership(open, summary.total_bytes, &membership, |chunk| {
                 staged.write(chunk);
             })

@@ -7,8 +7,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use electrode::types::{OpNumber, ReplicaId};
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
+use super::lineage::{Lineage, Provenance};
 use super::pending::PendingFile;
 use super::replay::replay;
 use super::{Backup, BackupError, BackupInfo};
@@ -20,6 +21,7 @@ use crate::client::session::Group;
 use crate::client::socket::{Socket, SocketSet, open_socket};
 use crate::client::status_client::{RESPONSE_TIMEOUT, StatusClient};
 use crate::config::{self, Durability};
+use crate::core::plant::PlantedBugs;
 use crate::core::snapshot::encoded::Summary;
 use crate::core::snapshot::{Measurement, Snapshot};
 use crate::machine::{StateMachine, catch_app_panic};
@@ -49,13 +51,15 @@ pub struct BackupSource {
     state: State,
     warnings: Vec<String>,
     progress: Box<dyn FnMut(u64, u64) + Send>,
+    on_kept: Box<dyn FnMut(&Path) + Send>,
 }
 
 enum State {
-    /// A running member. The backup must include the op `min_op`.
-    Remote { socket: Arc<dyn Socket>, group: Group, min_op: OpNumber },
+    /// A running member. The backup must include the op `min_op`. `witnesses` are the members to ask for the state's
+    /// lineage. There are none if the state may have diverged, because such a backup must not replace a sound one.
+    Remote { socket: Arc<dyn Socket>, group: Group, min_op: OpNumber, witnesses: ReplicaSet },
     /// A state rebuilt from a data directory. The machine is kept alive because the snapshot may refer to its files.
-    Replayed { snapshot: Box<Snapshot>, _machine: Box<dyn Send> },
+    Replayed { snapshot: Box<Snapshot>, _machine: Box<dyn Send>, lineage: Option<Lineage> },
 }
 
 impl BackupSource {
@@ -77,8 +81,7 @@ impl BackupSource {
         let statuses = statuses(&socket, &group)?;
         let (member, min_op) = backup_donor(&statuses, group.voters()).ok_or(BackupError::NoLeader)?;
         let fallbacks = backup_donors(&statuses).into_iter().filter(|other| *other != member).collect();
-        let warnings = divergence_warning(&statuses).into_iter().collect();
-        Ok(Self { fallbacks, ..Self::remote(socket, group, member.0, min_op, warnings)? })
+        Ok(Self { fallbacks, ..Self::remote(socket, group, member.0, min_op, &statuses)? })
     }
 
     /// Selects the applied state of the running member `id`, even if the group has no quorum. **Acknowledged
@@ -91,9 +94,8 @@ impl BackupSource {
         let group = discover(config)?;
         let socket = open(&group)?;
         let statuses = statuses(&socket, &group)?;
-        let divergence = divergence_warning(&statuses);
-        let status = statuses.into_iter().nth(id.into()).ok_or(BackupError::NoSuchMember(id))?;
-        let status = status.ok_or(BackupError::Unreachable(id))?.replica;
+        let status = statuses.get(usize::from(id)).ok_or(BackupError::NoSuchMember(id))?;
+        let status = &status.as_ref().ok_or(BackupError::Unreachable(id))?.replica;
         let (applied, last_op) = (status.applied, status.last_op);
         if applied == OpNumber(0) && last_op > applied {
             return Err(BackupError::NotLoaded { member: id, last_op: last_op.0 });
@@ -103,7 +105,9 @@ impl BackupSource {
              may have missed others",
             last_op.0.saturating_sub(applied.0)
         );
-        Self::remote(socket, group, id, applied, [warning].into_iter().chain(divergence).collect())
+        let mut source = Self::remote(socket, group, id, applied, &statuses)?;
+        source.warnings.insert(0, warning);
+        Ok(source)
     }
 
     /// Replays the data directory of the stopped member `id` into a new `machine`, up to the first damage. The directory is only read.
@@ -134,7 +138,7 @@ impl BackupSource {
     pub(crate) fn from_contents(
         id: u8,
         dir: &Path,
-        storage::Contents { snapshot, log, warnings }: storage::Contents,
+        storage::Contents { snapshot, log, warnings, meta, last_normal_view }: storage::Contents,
         machine: impl StateMachine,
     ) -> Result<Self, BackupError> {
         if snapshot.is_none() && log.is_empty() && !warnings.is_empty() {
@@ -143,7 +147,13 @@ impl BackupSource {
         let (service, op) =
             catch_app_panic(|| replay(machine, dir, (snapshot, log))).map_err(BackupError::Panicked)??;
         let snapshot = Box::new(service.snapshot(op));
-        Ok(Self::new(id, State::Replayed { snapshot, _machine: Box::new(service.into_machine()) }, warnings))
+        let lineage =
+            Lineage::new(meta.cluster_id(), &meta.timeline, last_normal_view, *meta.history.clone());
+        Ok(Self::new(
+            id,
+            State::Replayed { snapshot, _machine: Box::new(service.into_machine()), lineage },
+            warnings,
+        ))
     }
 
     fn remote(
@@ -151,16 +161,31 @@ impl BackupSource {
         group: Group,
         member: u8,
         min_op: OpNumber,
-        warnings: Vec<String>,
+        statuses: &[Option<NodeStatus>],
     ) -> Result<Self, BackupError> {
         if min_op == OpNumber(0) {
             return Err(BackupError::Empty);
         }
-        Ok(Self::new(member, State::Remote { socket, group, min_op }, warnings))
+        let divergence = divergence_warning(statuses);
+        let responders = statuses.iter().flatten().map(|status| status.replica.id);
+        let witnesses = responders.filter(|_| divergence.is_none()).fold(ReplicaSet::EMPTY, ReplicaSet::with);
+        Ok(Self::new(
+            member,
+            State::Remote { socket, group, min_op, witnesses },
+            divergence.into_iter().collect(),
+        ))
     }
 
     fn new(member: u8, state: State, warnings: Vec<String>) -> Self {
-        Self { member, fallbacks: Vec::new(), state, warnings, progress: Box::new(|_, _| ()) }
+        let on_kept = Box::new(|kept: &Path| {
+            // Unlike `eprintln!`, this does not panic if standard error is closed.
+            let _ = writeln!(
+                io::stderr(),
+                "warning: the new backup is not known to continue the earlier one, which is kept as {}",
+                kept.display()
+            );
+        });
+        Self { member, fallbacks: Vec::new(), state, warnings, progress: Box::new(|_, _| ()), on_kept }
     }
 
     /// Returns the index of the member that supplies the state.
@@ -179,7 +204,16 @@ impl BackupSource {
         Self { progress: Box::new(progress), ..self }
     }
 
+    /// Sets a callback that gets the new name of an earlier backup that [`Self::save`] keeps. By default, the name goes to standard error.
+    #[must_use]
+    pub fn on_kept(self, on_kept: impl FnMut(&Path) + Send + 'static) -> Self {
+        Self { on_kept: Box::new(on_kept), ..self }
+    }
+
     /// Writes the backup to `PATH.part`, verifies its checksum, syncs it and renames it to `path`. If that is a symbolic link, its target gets the backup.
+    ///
+    /// An earlier backup at `path` is deleted only if the new one is known to continue it, as a later backup of the same group does. Otherwise
+    /// it is [kept](Self::on_kept) as `PATH.kept-TIME-RANDOM`. The hidden file `.NAME.lineage` beside a backup records where it was taken from.
     ///
     /// # Errors
     ///
@@ -209,10 +243,11 @@ impl BackupSource {
         let path = path.as_ref();
         let cannot_write = BackupError::file("write", path);
         let pending = PendingFile::create(path).map_err(&cannot_write)?;
-        let mut file = &pending.file;
+        let (mut file, before) = (&pending.file, self.lineage());
         while self.write(&mut file)?.is_none() {
             file.set_len(0).and_then(|()| file.rewind()).map_err(&cannot_write)?;
         }
+        let lineage = self.lineage_since(before);
         let backup = Backup::open(&pending.path)?;
         if header_of(path).is_some_and(|old| {
             machine_id::tags_conflict(old.digest_or_machine_tag, backup.summary.digest_or_machine_tag)
@@ -230,8 +265,39 @@ impl BackupSource {
             ))));
         }
         check(&backup)?;
+        let (new, target) = (Provenance::new(&backup.summary, lineage), pending.target.clone());
+        let is_continued = |old| new.continues(&Provenance::read(&target, &old), PlantedBugs::NONE);
+        // A file whose header cannot be read may still be a backup.
+        if target.metadata().is_ok_and(|old| old.len() > 0) && !header_of(&target).is_some_and(is_continued) {
+            (self.on_kept)(
+                &pending.keep_target().map_err(BackupError::file("keep the earlier backup", path))?,
+            );
+        }
         pending.commit().map_err(&cannot_write)?;
+        if let Err(error) = new.write(&target) {
+            tracing::warn!(
+                "cannot record the lineage of {}, so the next backup will keep it: {error}",
+                path.display()
+            );
+        }
         Ok(backup.info())
+    }
+
+    /// Returns the lineage of the source's current state, if it is known.
+    pub(crate) fn lineage(&self) -> Option<Lineage> {
+        match &self.state {
+            State::Remote { witnesses, .. } if witnesses.is_empty() => None,
+            State::Remote { socket, group, witnesses, .. } => {
+                Lineage::query(&**socket, group, self.member, *witnesses).ok()?
+            }
+            State::Replayed { lineage, .. } => lineage.clone(),
+        }
+    }
+
+    /// Returns the lineage of a backup that began at `before`. It is unknown if, for example, a recovery came between.
+    pub(crate) fn lineage_since(&self, before: Option<Lineage>) -> Option<Lineage> {
+        let before = before?;
+        self.lineage().filter(|now| now.agrees_with(&before))
     }
 
     /// Streams the backup to `out`, for example to compress or upload it. Verifies its checksum on the way, and flushes `out`.
@@ -247,10 +313,10 @@ impl BackupSource {
     }
 
     /// Returns `None` if the transfer has to start again.
-    fn write(&mut self, out: &mut dyn Write) -> Result<Option<Summary>, BackupError> {
+    pub(crate) fn write(&mut self, out: &mut dyn Write) -> Result<Option<Summary>, BackupError> {
         let progress = &mut *self.progress;
         match &self.state {
-            State::Remote { socket, group, min_op } => loop {
+            State::Remote { socket, group, min_op, .. } => loop {
                 let mut has_started = false;
                 let result = stream_state(&**socket, group, self.member.into(), *min_op, out, |copied| {
                     has_started = true;

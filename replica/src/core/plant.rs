@@ -161,6 +161,8 @@ plants! {
     P35, OtherApplicationAdmitted, "M18", "unit test only: a member admits a peer that runs another application";
     P36, FetchesLogThatDoesNotFit, "D28", "unit test only: a member fetches the missed log although only a snapshot would fit";
     P37, KernelWithoutLogReportsTail, "L16", "a kernel without a log responds to a follower's quorum read";
+    R5, LaterOpContinuesBackup, "D32", "unit test only: a backup replaces any backup of an earlier op";
+    R6, RestoringMemberCountsAsEmpty, "D16", "unit test only: an empty member bootstraps although another has started from a backup";
     S8, RecoveryProvesStart, "D6", "scenario only: a replacement's request for recovery ends a new group's wait for its voters";
 }
 
@@ -246,7 +248,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 124);
+        assert_eq!(PlantedBug::ALL.len(), 126);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

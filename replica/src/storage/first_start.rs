@@ -1,7 +1,9 @@
 //! Keeps a restart from creating a group: a bootstrap needs a directory whose group has not formed, and its mark serves once (D31).
+//!
+//! A mark can come with a backup. That file outlasts the mark, because an interrupted first start needs it again, but it allows no bootstrap by itself.
 
 use super::files::{Files, remove_in_order};
-use super::layout::BOOTSTRAP_FILE;
+use super::layout::{BOOTSTRAP_BACKUP_FILE, BOOTSTRAP_FILE};
 use super::state_file::StateFile;
 use super::{IfEmpty, Settings, StorageError, meta_file};
 use crate::core::plant::{PlantedBug, PlantedBugs};
@@ -24,7 +26,7 @@ pub(crate) fn decide(
 ) -> Result<IfEmpty, StorageError> {
     match settings.if_empty {
         // A mark can outlast the first start if that is interrupted, so it must not make a restart fail.
-        IfEmpty::Wrong if is_marked(files)? && check_unformed(files).is_ok() => Ok(IfEmpty::New),
+        IfEmpty::Wrong if has(files, BOOTSTRAP_FILE)? && check_unformed(files).is_ok() => Ok(IfEmpty::New),
         IfEmpty::New if !plants.has(PlantedBug::BootstrapFlagIgnoredAtRestart) => {
             // The directory of another member or group gets the error that says so, when it is opened.
             let is_own = |state: StateFile| {
@@ -39,13 +41,34 @@ pub(crate) fn decide(
     }
 }
 
+/// Returns whether a backup came with the mark, and this start is a first start or resumes one. `if_empty` is the result of [`decide`].
+pub(crate) fn needs_backup(files: &dyn Files, if_empty: IfEmpty) -> Result<bool, StorageError> {
+    if if_empty == IfEmpty::Lost || !has(files, BOOTSTRAP_BACKUP_FILE)? {
+        return Ok(false);
+    }
+    Ok(match StateFile::read(files)? {
+        Some(state) => !state.has_formed(&meta_file::read(files)?),
+        None => if_empty == IfEmpty::New,
+    })
+}
+
 /// Removes the mark. Call this once the state file exists, which then lets an interrupted first start resume.
 pub(crate) fn remove_mark(files: &dyn Files) -> Result<(), StorageError> {
-    if is_marked(files)? { remove_in_order(files, &[BOOTSTRAP_FILE.into()]) } else { Ok(()) }
+    remove(files, BOOTSTRAP_FILE)
+}
+
+/// Removes the backup that came with the mark, and what an interrupted copy has left. Call this once no start can need it.
+pub(crate) fn remove_backup(files: &dyn Files) -> Result<(), StorageError> {
+    remove(files, &format!("{BOOTSTRAP_BACKUP_FILE}.part"))?;
+    remove(files, BOOTSTRAP_BACKUP_FILE)
+}
+
+fn remove(files: &dyn Files, name: &str) -> Result<(), StorageError> {
+    if has(files, name)? { remove_in_order(files, &[name.into()]) } else { Ok(()) }
 }
 
 /// The file is not read, because another user may have created it.
-fn is_marked(files: &dyn Files) -> Result<bool, StorageError> {
+fn has(files: &dyn Files, name: &str) -> Result<bool, StorageError> {
     let names = files.list().map_err(StorageError::io("listing", files.path("")))?;
-    Ok(names.iter().any(|name| name == BOOTSTRAP_FILE))
+    Ok(names.iter().any(|other| other == name))
 }

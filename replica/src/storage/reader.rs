@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use electrode::pinned_log;
-use electrode::types::{OpNumber, ReplicaId};
+use electrode::types::{OpNumber, ReplicaId, View};
 
-use super::disk::{FoundLog, Owner};
+use super::disk::{FoundLog, HistoryRecord, Owner};
 use super::files::{Files, RealFiles};
 use super::state_file::StateFile;
 use super::{Durability, IfEmpty, StorageError, meta_file, process};
@@ -23,6 +23,10 @@ pub(crate) struct Contents {
     pub log: Vec<LogEntry>,
     /// Why acknowledged entries may be missing, one line each.
     pub warnings: Vec<String>,
+    /// The metadata with the commit history, or the default if it is damaged.
+    pub meta: ReplicaMeta,
+    /// The last view in which the replica was a leader or follower, or 0 if that is unknown.
+    pub last_normal_view: View,
 }
 
 /// Reads everything up to the first damage. With durability `process` that includes the pinned log in `kernel_logs`, by default
@@ -77,19 +81,21 @@ pub(crate) fn read_files(
             None => warnings.push(process::lost_tail_warning(&dir)),
         }
     }
-    if warn_if_damaged(meta_file::read(files), &mut warnings)?.is_some_and(|meta| meta.needs_recovery()) {
+    let mut meta = warn_if_damaged(meta_file::read(files), &mut warnings)?.unwrap_or_default();
+    *meta.history = HistoryRecord::read(files, &meta.timeline).unwrap_or_default();
+    if meta.needs_recovery() {
         warnings.push(format!(
             "{}: the replica was recovering, so acknowledged writes may be missing",
             dir.display()
         ));
     }
-    Ok(Contents { snapshot, log, warnings })
+    let last_normal_view = state.map_or(View(0), |state| state.last_normal_view);
+    Ok(Contents { snapshot, log, warnings, meta, last_normal_view })
 }
 
-/// Returns whether the next start in `dir` would count as a first start, and the stored metadata.
-pub(crate) fn read_start_state(dir: &Path) -> Result<(bool, ReplicaMeta), StorageError> {
-    let files = RealFiles::open_read_only(dir)?;
-    Ok((StateFile::read(&files)?.is_none_or(|state| !state.has_saved_view()), meta_file::read(&files)?))
+/// Returns whether the next start in this directory would count as a first start, and the stored metadata.
+pub(crate) fn read_start_state(files: &dyn Files) -> Result<(bool, ReplicaMeta), StorageError> {
+    Ok((StateFile::read(files)?.is_none_or(|state| !state.has_saved_view()), meta_file::read(files)?))
 }
 
 /// Turns damage to a metadata file into a warning: the log can be read without it.

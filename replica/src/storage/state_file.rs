@@ -6,7 +6,7 @@ use electrode::types::{ReplicaId, View};
 use serde::{Deserialize, Serialize};
 
 use super::files::Files;
-use super::{IfEmpty, Persisted, StorageError, checked, meta_file};
+use super::{IfEmpty, Persisted, StorageError, checked, first_start, meta_file};
 use crate::core::identity::Entropy;
 use crate::core::{ReplicaMeta, is_replacement};
 use crate::storage::Durability;
@@ -192,10 +192,15 @@ impl StateFile {
         view: View,
         last_normal_view: View,
     ) -> Result<(), StorageError> {
-        self.has_saved_view = true;
+        let is_first = !std::mem::replace(&mut self.has_saved_view, true);
         self.persisted.view = view;
         self.persisted.last_normal_view = last_normal_view;
-        self.write(files)
+        self.write(files)?;
+        if is_first {
+            // No start uses the file from now on, and the next one removes it if this fails.
+            let _ = first_start::remove_backup(files);
+        }
+        Ok(())
     }
 
     /// Durably stores a peer's storage ID. This saves no view, so the next start may still count as a first start.

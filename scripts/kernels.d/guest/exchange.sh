@@ -38,7 +38,7 @@ receive_data() { nc "$1" 7300 </dev/null 2>/dev/null | tar -x 2>/dev/null && [ -
 
 open_data() {
     start_member 0 && start_member 1 && has_keys && retry 60 has_contents 2 && stop_members && rm -r data? &&
-        configure_group && start_member 0 --bootstrap && retry 60 local_group client status && local_group restore backup &&
+        configure_group && start_member 0 --bootstrap && retry 60 local_group client status && local_group restore --merge backup &&
         has_keys && has_contents 1 && stop_members
 }
 

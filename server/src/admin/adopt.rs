@@ -1,4 +1,4 @@
-//! The `adopt` command: builds a new group from one surviving replica, as a last resort.
+//! The `adopt` command: prepares a new group from one surviving replica, as a last resort.
 //!
 //! The new group has a different group number, so it ignores the old group's replicas and clients.
 
@@ -6,7 +6,6 @@ mod next_config;
 
 use std::io;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::Args;
 use electrode_replica::ConfigError;
@@ -14,14 +13,12 @@ use electrode_replica::ConfigError;
 use self::next_config::NextConfig;
 use super::backup::{BackupArgs, BackupError, backup};
 use super::connect::{self, NamespaceError};
-use super::restore::{RestoreArgs, RestoreError, load, restore};
+use super::restore::{RestoreError, load};
 use crate::store::client::Client;
 use crate::store::session::Group;
 use electrode_replica::internal::client::{RESPONSE_TIMEOUT, backup_donor};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// Create a new group from one surviving replica, after a majority is permanently lost.
+/// Write the backup and the cluster.toml for a new group from one surviving replica, after a majority is permanently lost.
 ///
 /// Writes that the survivor never received are lost. A generated cluster.toml renumbers the members from 0. If the
 /// group's voters ever changed, it leaves out all learners except the survivor. docs/recovery.md has the procedure.
@@ -53,7 +50,7 @@ pub enum AdoptError {
     #[error("{} has the same `group` as the old configuration: use a different number, or name a file that does not exist yet", .0.display())]
     SameGroup(PathBuf),
     /// The backup file exists, and may be the only copy of the data.
-    #[error("{} already exists: name another file, or continue with `restore` if it is the survivor's backup", .0.display())]
+    #[error("{} already exists: name another file, or start the new replicas with --restore if it is the survivor's backup", .0.display())]
     Exists(PathBuf),
     #[error(transparent)]
     Backup(#[from] BackupError),
@@ -61,7 +58,7 @@ pub enum AdoptError {
     Restore(#[from] RestoreError),
 }
 
-/// Backs up the survivor, waits for the new group and restores the backup into it.
+/// Backs up the survivor, and writes the configuration of the group that starts from that backup.
 pub(crate) fn adopt(args: &AdoptArgs) -> Result<(), AdoptError> {
     let AdoptArgs { survivor, into } = args;
     let old = electrode_replica::Group::load_partial(&survivor.config)?;
@@ -89,8 +86,6 @@ pub(crate) fn adopt(args: &AdoptArgs) -> Result<(), AdoptError> {
         let members = next_config::members(&old, service.voters(), service.addresses(), survivor.from);
         pending.write(&survivor.config, &old, &members.map_err(cannot_write)?).map_err(cannot_write)?;
     }
-    drop(service);
-    let new = electrode_replica::Group::load_partial(into)?;
     if survivor.data_dir.is_some() {
         eprintln!(
             "The backup holds everything on this replica's disk. Its last ops may never have been \
@@ -99,19 +94,11 @@ pub(crate) fn adopt(args: &AdoptArgs) -> Result<(), AdoptError> {
     }
     let (config, file) = (into.display(), survivor.file.display());
     eprintln!(
-        "Now stop the remaining replicas of the old group (`stop --force`), and start the new ones with \
-         {config}, empty directories and --bootstrap. This command waits for them; if it is interrupted, \
-         finish with `paxos-demo restore --config {config} {file}`."
+        "The backup is safe. Now stop the remaining replicas of the old group (`stop --force`). Copy {config} and {file} to the \
+         hosts, and start the new replicas with empty directories and `--config {config} --restore {file}`. With --bootstrap, \
+         the new group would be empty."
     );
-    while !is_available(&new)? {
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    Ok(restore(&RestoreArgs {
-        config: into.clone(),
-        merge: false,
-        netns: survivor.netns.clone(),
-        file: survivor.file.clone(),
-    })?)
+    Ok(())
 }
 
 fn is_available(config: &electrode_replica::Group) -> io::Result<bool> {

@@ -21,7 +21,8 @@ use crate::store::session::Group;
 /// Write a consistent backup of a running group, with every write acknowledged before the backup began.
 ///
 /// The snapshot normally comes from a follower. The command syncs the new file, verifies its checksum and decodes it,
-/// and only then replaces an older file. A backup to a pipe is verified by its checksum only, and fails if the reader
+/// and only then replaces an older file. Unless the new backup is known to continue that one, it keeps the older file
+/// under a name that it prints. A backup to a pipe is verified by its checksum only, and fails if the reader
 /// blocks for 10 s. Discard the output unless the command exits with 0.
 ///
 /// The command can also save a running service with another state machine, but verifies only the checksum. It never

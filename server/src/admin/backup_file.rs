@@ -1,13 +1,42 @@
-//! Determines which state machine a backup file belongs to.
+//! Reads a backup file, and determines which state machine it belongs to.
 
 use std::fs::File;
-use std::io::{self, Read, Seek};
+use std::io::{self, IsTerminal, Read, Seek};
 use std::path::Path;
 
-use electrode_replica::StateMachine;
 use electrode_replica::internal::core::{Origin, Verifier};
+use electrode_replica::{Backup, BackupError, StateMachine};
 
 use crate::store::KvStore;
+
+pub(super) const NOT_THE_STORE: &str = "it belongs to a state machine other than the store of this release. Restore it with the program that \
+    wrote it (`Builder::restore`)";
+
+/// Fails unless a group of this program can start from `backup`. Another machine's backup could pass for an empty store.
+pub(crate) fn check_is_store(backup: &Backup) -> Result<(), BackupError> {
+    let source = match File::open(backup.path()).and_then(Contents::of) {
+        Ok(Contents::Store) => return Ok(()),
+        Ok(Contents::Application) => io::Error::other(NOT_THE_STORE),
+        Err(error) => error,
+    };
+    Err(BackupError::Io { what: "restore the backup".into(), source })
+}
+
+/// Opens a backup, or standard input for `-`.
+pub(super) fn open(file: &Path) -> io::Result<Box<dyn Read>> {
+    if file != Path::new("-") {
+        return Ok(Box::new(File::open(file)?));
+    }
+    if io::stdin().is_terminal() {
+        return Err(io::Error::other("it is a terminal: redirect it, or name a file"));
+    }
+    Ok(Box::new(io::stdin()))
+}
+
+/// Returns the name of an input in messages.
+pub(super) fn name(file: &Path) -> String {
+    if file == Path::new("-") { "standard input".into() } else { file.display().to_string() }
+}
 
 /// The kind of state in a backup.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
-//! The `restore` command: writes a backup into a running group, which may have different members and durability.
+//! The `restore` command: merges the keys of a backup into a running group.
 
 use std::collections::VecDeque;
-use std::io::{self, IsTerminal, Read};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use clap::Args;
 use electrode_replica::internal::core::{Service, SnapshotError};
 use electrode_replica::{Call, ConfigError, RawClient, Reason, WriteError};
 
-use super::backup_file::Contents;
+use super::backup_file::{self, Contents, NOT_THE_STORE};
 use super::connect::{self, NamespaceError};
 use super::progress::{Progress, Unit};
 use crate::store::databases::database_of;
@@ -31,16 +31,17 @@ const IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
 /// Delay between the attempts of `write_gated`.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Restore a backup into a new group, which may have different members and durability.
+/// Merge the keys of a backup into a running group. To start a new group from a backup, use `replica --restore`.
 ///
-/// The group must be running. Keys keep their expiry times, and expired keys are skipped. Scripts from SCRIPT LOAD are
-/// restored too. The command holds the whole backup in memory.
+/// The command writes as a client does, so other clients see the keys arrive, and it overwrites what they have written. Keys
+/// keep their expiry times, and expired keys are skipped. Scripts from SCRIPT LOAD are restored too. The command holds the
+/// whole backup in memory.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
     /// The cluster.toml of the destination group.
     #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
     pub config: PathBuf,
-    /// Restore into a non-empty group. Keys in the backup overwrite existing ones; other keys are kept.
+    /// Required. Keys in the backup overwrite existing ones; other keys are kept.
     #[arg(long)]
     pub merge: bool,
     /// Network namespace from which to connect to the group.
@@ -64,14 +65,18 @@ pub enum RestoreError {
     /// The file is damaged or is not a backup of the store.
     #[error("{file} cannot be restored: {source}. Use a file created by `paxos-demo backup`")]
     NoBackup { file: String, source: SnapshotError },
-    /// The group already has keys.
-    #[error("the group has {0} keys; restore into a new group, or add the backup's keys with --merge")]
-    NotEmpty(i64),
-    /// The query for the group's key count failed.
+    /// The operator has not asked for a merge.
+    #[error(
+        "`restore` needs --merge, because clients see a running group while it gets the keys. To restore a whole store, start a \
+         new group from the backup: use `paxos-demo replica --restore FILE` in place of --bootstrap, or `paxos-demo bootstrap \
+         --restore FILE` with --join"
+    )]
+    NotMerging,
+    /// A query failed.
     #[error(transparent)]
     NotAsked(#[from] Reason),
     /// A write failed. Repeating the restore is safe.
-    #[error("at least {written} of {keys} keys were written before this error: {source}. Retry with --merge")]
+    #[error("at least {written} of {keys} keys were written before this error: {source}. Repeat the command")]
     Write { written: usize, keys: usize, source: WriteError },
     /// A key does not fit a request of the destination group.
     #[error(
@@ -102,28 +107,15 @@ fn refusal(what: &str, reason: &str) -> RestoreError {
     io_error(what.into())(io::Error::other(reason))
 }
 
-fn read(file: &Path) -> io::Result<Vec<u8>> {
-    if file != Path::new("-") {
-        return std::fs::read(file);
-    }
-    if io::stdin().is_terminal() {
-        return Err(io::Error::other("it is a terminal: redirect it, or name a file"));
-    }
-    let mut bytes = Vec::new();
-    io::stdin().read_to_end(&mut bytes).map(|_| bytes)
-}
-
 /// Reads a backup of the store.
 pub(super) fn load(file: &Path) -> Result<Service<KvStore>, RestoreError> {
-    let name = if file == Path::new("-") { "standard input".into() } else { file.display().to_string() };
-    let bytes = read(file).map_err(io_error(format!("read {name}")))?;
+    let (name, mut bytes) = (backup_file::name(file), Vec::new());
+    let read = backup_file::open(file).and_then(|mut input| input.read_to_end(&mut bytes));
+    read.map_err(io_error(format!("read {name}")))?;
     let restored = Service::restore(&bytes, SESSIONS_MAX);
     let is_intact = !matches!(restored, Err(SnapshotError::Checksum | SnapshotError::Version(_)));
     if is_intact && matches!(Contents::of(io::Cursor::new(&bytes)), Ok(Contents::Application)) {
-        return Err(refusal(
-            &format!("restore {name}"),
-            "it belongs to a state machine other than the store of this release. Restore it with the program that wrote it (`Builder::restore`)",
-        ));
+        return Err(refusal(&format!("restore {name}"), NOT_THE_STORE));
     }
     let (service, _) = restored.map_err(|source| RestoreError::NoBackup { file: name, source })?;
     Ok(service)
@@ -131,14 +123,14 @@ pub(super) fn load(file: &Path) -> Result<Service<KvStore>, RestoreError> {
 
 /// Writes the scripts of a backup, and all its pairs that have not expired.
 pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
+    if !args.merge {
+        return Err(RestoreError::NotMerging);
+    }
     let group = connect::load(&args.config)?;
     let service = load(&args.file)?;
     connect::enter_netns(args.netns.as_deref(), &args.config, &group)?;
     let client = RawClient::connect(&group).map_err(io_error("open a socket".into()))?;
-    let keys = count_keys(&client)?;
-    if keys > 0 && !args.merge {
-        return Err(RestoreError::NotEmpty(keys));
-    }
+    check_runs_store(&client)?;
 
     let now_ms = cluster_time_ms(&client)?;
     let store = service.machine();
@@ -239,13 +231,10 @@ fn cluster_time_ms(client: &RawClient) -> Result<u64, RestoreError> {
     }
 }
 
-/// Returns the number of keys in all databases.
-fn count_keys(client: &RawClient) -> Result<i64, RestoreError> {
+/// Sends a read, because another state machine could misread a write.
+fn check_runs_store(client: &RawClient) -> Result<(), RestoreError> {
     match Outcome::parse(&client.read(Command::DbSizes.encoded()?).wait()?) {
-        Ok(Outcome::Values(sizes)) => {
-            let keys = sizes.iter().flatten().filter_map(|size| size.first_chunk());
-            Ok(keys.map(|keys| i64::from_le_bytes(*keys)).sum())
-        }
+        Ok(Outcome::Values(_)) => Ok(()),
         _ => Err(refusal("restore into this group", "it runs a state machine other than the store")),
     }
 }

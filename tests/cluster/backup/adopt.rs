@@ -1,20 +1,18 @@
 //! Tests of the `adopt` command, which seeds a new cluster with the state of an old cluster's surviving replica.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use electrode_replica::{Group, Membership, RawNode};
+use electrode_replica::{Builder, Group, Membership, RawNode};
 use electrode_store as store;
 use electrode_store::KvStore;
 use electrode_store::databases::prefixed_key;
 
 use crate::harness::*;
 
-/// Bootstraps a member. With `without_missing`, it does not wait until all voters have started.
-fn start(group: &Group, id: u8, dir: &Path, without_missing: bool) -> RawNode {
-    let builder = RawNode::builder(group.clone(), id, KvStore::default).bootstrap(true).timeout(TIMEOUT);
-    let dir = dir.join(format!("{}-{id}", group.group));
-    builder.data_dir(dir).without_missing(without_missing).start().unwrap()
+fn member(group: &Group, id: u8, dir: &Path) -> Builder<RawNode> {
+    let builder = RawNode::builder(group.clone(), id, KvStore::default).timeout(TIMEOUT);
+    builder.data_dir(dir.join(format!("{}-{id}", group.group)))
 }
 
 /// Replaces the initial voters with the last three members, stops the cluster, and runs `adopt` on the last
@@ -29,7 +27,8 @@ fn new_cluster_uses_latest_voters() {
     let mut old = Group::loopback(members).unwrap();
     (old.durability, old.observers) = (Durability::Disk, usize::from(members) - initial_voters);
     old.save(&dir.join("cluster.toml")).unwrap();
-    let nodes: Vec<_> = (0..members).map(|id| start(&old, id, dir, false)).collect();
+    let nodes: Vec<_> =
+        (0..members).map(|id| member(&old, id, dir).bootstrap(true).start().unwrap()).collect();
     let mut membership = Membership::connect(&old).unwrap().timeout(TIMEOUT);
     for member in initial_voters..nodes.len() {
         wait_for("the replacement", || membership.replace(member - initial_voters, member).ok());
@@ -48,18 +47,16 @@ fn new_cluster_uses_latest_voters() {
     drop(nodes);
 
     let line = format!("adopt --from {survivor} --data-dir {}-{survivor} --into new.toml backup", old.group);
-    let mut command = Command::new(program());
-    let mut adopt =
-        KillOnDrop(command.current_dir(dir).args(line.split(' ')).stdout(Stdio::null()).spawn().unwrap());
-    let new = wait_for("the new configuration", || Group::load(dir.join("new.toml")).ok());
+    succeed(Command::new(program()).current_dir(dir).args(line.split(' ')));
+    let new = Group::load(dir.join("new.toml")).unwrap();
     assert_eq!(new.replicas[..new.voters()], old.replicas[usize::from(members) - 3..]);
-    let nodes = [0, 2].map(|id| start(&new, id, dir, true));
-    assert!(wait_for("adopt to end", || adopt.0.try_wait().unwrap()).success());
+    let restore = |id| member(&new, id, dir).restore(dir.join("backup"));
+    let nodes = [0, 2].map(|id| restore(id).without_missing(true).start().unwrap());
     for key in &keys {
         assert!(nodes[0].read(get(key)).wait().unwrap().ends_with(b"value"));
     }
 
-    let late = start(&new, 1, dir, false);
+    let late = restore(1).start().unwrap();
     wait_for("the missing member to catch up", || {
         late.read_local(get(&keys[1])).wait().ok().filter(|response| response.ends_with(b"value"))
     });

@@ -72,12 +72,31 @@ fn restore_names_a_key_that_does_not_fit_before_it_writes() {
     let mut new = LoopbackGroup::new(1, |config| config.quorum_window = 1024);
     new.start(0);
     new.await_success("client status");
-    // The second attempt would ask for `--merge` if the first had written anything.
-    for _ in 0..2 {
-        assert_exit(
-            &new.command("restore").arg(&file).output().unwrap(),
-            1,
-            "the key \"long\" in database 0",
-        );
+    let output = new.command("restore --merge").arg(&file).output().unwrap();
+    assert_exit(&output, 1, "the key \"long\" in database 0");
+    assert_eq!(Redis::connect(new.resp(0)).call(&["DBSIZE"]), ":0");
+}
+
+/// All disks are lost, and the nightly job reaches a new group before the operator has restored anything.
+#[test]
+fn backup_of_a_new_group_keeps_that_of_the_lost_one() {
+    let temp = tempfile::tempdir().unwrap();
+    let (file, [lost, new]) = (temp.path().join("store.backup"), [(); 2].map(|()| start(loopback(3))));
+    write_keys(&mut lost.client().unwrap(), 10);
+    expect_success(&run("backup", &lost, &[], &file));
+    let only_copy = fs::read(&file).unwrap();
+
+    // The new group has more ops than the lost one, so op numbers cannot tell which backup is better.
+    let mut client = new.client().unwrap();
+    (0..50).for_each(|_| client.put(b"key", b"value").unwrap());
+    let output = run("backup", &new, &[], &file);
+    expect_success(&output);
+    let warning = stderr(&output);
+    let (_, kept) = warning.trim().split_once("is kept as ").expect(&warning);
+    for _ in 0..3 {
+        client.put(b"key", b"value").unwrap();
+        expect_success(&run("backup", &new, &[], &file));
     }
+    assert!(fs::read(kept).unwrap() == only_copy);
+    assert_eq!(file_names(temp.path()).len(), 3, "the two backups and the record of the new one");
 }

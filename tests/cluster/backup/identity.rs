@@ -92,8 +92,14 @@ fn store_and_application_data_cannot_be_mixed() {
     let app = start_app(&group, &temp.path().join("app")).unwrap();
     assert_eq!(app.write(1).wait(), Ok(1));
     assert!(expect_success(&run(temp.path(), "backup app.backup")).contains("the state of an application"));
-    assert!(expect_failure(&run(temp.path(), "restore app.backup")).contains("a state machine other than"));
-    assert!(expect_failure(&run(temp.path(), "restore store.backup")).contains("a state machine other than"));
+    assert!(
+        expect_failure(&run(temp.path(), "restore --merge app.backup"))
+            .contains("a state machine other than")
+    );
+    assert!(
+        expect_failure(&run(temp.path(), "restore --merge store.backup"))
+            .contains("a state machine other than")
+    );
     let before = std::fs::read(temp.path().join("store.backup")).unwrap();
     assert!(expect_failure(&run(temp.path(), "backup store.backup")).contains("a state machine other than"));
     assert_eq!(std::fs::read(temp.path().join("store.backup")).unwrap(), before);

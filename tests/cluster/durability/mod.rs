@@ -169,8 +169,13 @@ fn back_up_after_power_loss(megabytes: usize) {
             assert!(testbed.files(1) == before, "the backup changed its source");
         }
         let new = start(loopback(1));
-        let output =
-            run(&["restore", "--config", new.config_path().to_str().unwrap(), backup.to_str().unwrap()]);
+        let output = run(&[
+            "restore",
+            "--merge",
+            "--config",
+            new.config_path().to_str().unwrap(),
+            backup.to_str().unwrap(),
+        ]);
         assert!(output.status.success(), "{}", stderr(&output));
         let mut client = new.client().unwrap();
         assert!((0..20_u32).all(|key| client.get(&key.to_le_bytes()).unwrap().is_some()));

@@ -37,7 +37,7 @@ fn assert_backup_has(testbed: &mut Testbed, id: usize, keys: u32) {
         &["backup", "--from", &id.to_string(), "--data-dir", testbed.data(id).to_str().unwrap(), "saved"],
     );
     let new = start(loopback(1));
-    testbed.succeed(id, &["restore", "--config", new.config_path().to_str().unwrap(), "saved"]);
+    testbed.succeed(id, &["restore", "--merge", "--config", new.config_path().to_str().unwrap(), "saved"]);
     let mut client = new.client().unwrap();
     assert!((0..keys).all(|key| client.get(&key.to_le_bytes()).unwrap().is_some()));
 }

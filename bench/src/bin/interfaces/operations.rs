@@ -3,7 +3,7 @@
 //! | operation | Electrode | Redis |
 //! |---|---|---|
 //! | backup | `paxos-demo backup` | `redis-cli --rdb` |
-//! | restore | `paxos-demo restore` into the emptied group | a start from that file, which syncs nothing |
+//! | restore | `paxos-demo restore --merge` into the emptied group | a start from that file, which syncs nothing |
 //! | restart | a killed follower, until it has applied the leader's log | a killed server, from its log |
 //! | catch-up | the same with an empty directory | a new replica |
 
@@ -75,7 +75,7 @@ fn compare_with_values(
         }
         runtime.block_on(async { Connection::open(leader).await?.run("FLUSHALL", 0, 0).await.map(drop) })?;
         let start = Instant::now();
-        servers::run(program, &[&"restore", &"--config", &config, &"--netns", &netns, &file])?;
+        servers::run(program, &[&"restore", &"--merge", &"--config", &config, &"--netns", &netns, &file])?;
         expect_keys(&runtime, leader, keys).map(|()| rate(start))
     })?;
     comparisons.add(catch_up, ONE_MEMBER, |system| {

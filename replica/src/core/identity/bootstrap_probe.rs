@@ -29,6 +29,8 @@ struct Report {
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(crate) enum BootstrapProbeResult {
     NewGroup,
+    /// Like `NewGroup`, but a member has already loaded a backup, and waits for the others.
+    RestoringGroup,
     ExistingGroup,
     /// These members have not reported.
     Missing(ReplicaSet),
@@ -43,8 +45,9 @@ pub(crate) struct BootstrapProbe {
     me: ReplicaId,
     /// A random value that reports must echo, which proves that they were sent after this process started.
     nonce: u64,
-    /// The members that are known to have no state, because they have never taken part in a view.
+    /// The members that have never taken part in a view, and so hold at most a backup.
     empty: ReplicaSet,
+    has_seen_backup: bool,
     group_has_run: bool,
     /// How long to wait for unlisted members. A running group contacts an absent member at least twice within this time.
     listen_ns: u64,
@@ -59,6 +62,7 @@ impl BootstrapProbe {
             me: config.me,
             nonce: (NONCE_MARK << RANDOM_BITS) | (random >> (u64::BITS - RANDOM_BITS)),
             empty: ReplicaSet::EMPTY.with(config.me),
+            has_seen_backup: false,
             group_has_run: false,
             listen_ns: config.hello_max_ns * 5 / 2,
             unlisted_contact: None,
@@ -97,6 +101,8 @@ impl BootstrapProbe {
             BootstrapProbeResult::Missing(missing)
         } else if now < self.listen_ns {
             BootstrapProbeResult::Listening
+        } else if self.has_seen_backup && !self.planted_bugs.has(PlantedBug::RestoringMemberCountsAsEmpty) {
+            BootstrapProbeResult::RestoringGroup
         } else {
             BootstrapProbeResult::NewGroup
         }
@@ -115,8 +121,9 @@ impl BootstrapProbe {
                 match serde_json::from_slice(json).ok()? {
                     Report { id, .. } if id.index() >= members => {}
                     Report { role: RoleName::Stopped, .. } => {}
-                    Report { id, role: RoleName::Forming, last_op: OpNumber(0) } => {
-                        self.empty = self.empty.with(id)
+                    Report { id, role: RoleName::Forming, last_op } => {
+                        self.empty = self.empty.with(id);
+                        self.has_seen_backup |= last_op > OpNumber(0);
                     }
                     _ => self.group_has_run = true,
                 }
@@ -161,9 +168,13 @@ mod tests {
                     report(&mut probe, nonce, peer.0, if survivors.contains(peer) { state } else { EMPTY });
                 }
                 let result = probe.result(u64::MAX, MEMBERS);
-                assert_eq!(
-                    result == BootstrapProbeResult::ExistingGroup,
-                    !survivors.intersection(reachable).is_empty()
+                let has_reported = !survivors.intersection(reachable).is_empty();
+                assert_eq!(result == BootstrapProbeResult::ExistingGroup, has_reported && state.0 != Forming);
+                // A member that has not reported may be in a view, so a restore waits for all, as a bootstrap does.
+                assert!(
+                    result != BootstrapProbeResult::RestoringGroup
+                        || has_reported && reachable.len() == 3
+                        || planted_bugs != PlantedBugs::NONE
                 );
                 assert!(!matches!(result, BootstrapProbeResult::Missing(_)) || reachable.len() < 3);
                 is_violated |= result == BootstrapProbeResult::NewGroup && !survivors.is_empty();
@@ -176,6 +187,7 @@ mod tests {
     fn no_member_bootstraps_while_another_has_state() {
         assert!(!bootstraps_despite_a_survivor(PlantedBugs::NONE));
         assert!(bootstraps_despite_a_survivor(PlantedBug::BootstrapOnEmptyMajority.into()));
+        assert!(bootstraps_despite_a_survivor(PlantedBug::RestoringMemberCountsAsEmpty.into()));
     }
 
     #[test]

@@ -1,8 +1,6 @@
 //! Reads an encoded snapshot chunk by chunk, without a state machine.
 
-use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::fs::FileExt;
 
 use zerocopy::{FromBytes, FromZeros, IntoBytes};
 
@@ -140,20 +138,9 @@ pub(crate) fn copy_without_membership<R: Read>(
     ReadChunks::new(reader, length - size_of::<Header>() as u64).drain(sink)
 }
 
-/// Reads a file from its start, without moving the file's cursor.
-pub(crate) fn from_start(file: &File) -> impl Read {
-    struct Reader<'a>(&'a File, u64);
-    impl Read for Reader<'_> {
-        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-            self.0.read_at(buffer, self.1).inspect(|bytes| self.1 += *bytes as u64)
-        }
-    }
-    Reader(file, 0)
-}
-
 /// Verifies the checksum of a snapshot file.
-pub(crate) fn check(file: &File, total_bytes: u64) -> io::Result<Result<Summary, SnapshotError>> {
+pub(crate) fn check(file: impl Read, total_bytes: u64) -> io::Result<Result<Summary, SnapshotError>> {
     let mut checker = Checker::new(total_bytes);
-    ReadChunks::new(from_start(file), total_bytes).drain(|chunk| checker.add(chunk))?;
+    ReadChunks::new(file, total_bytes).drain(|chunk| checker.add(chunk))?;
     Ok(checker.finish())
 }

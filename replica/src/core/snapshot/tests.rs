@@ -107,7 +107,7 @@ fn verifies_file_checksum() {
         let mut bytes = service(ops).snapshot(OpNumber(ops)).encode().to_vec();
         let check = |bytes: &[u8]| {
             file.write_all_at(bytes, 0).unwrap();
-            encoded::check(&file, bytes.len() as u64).unwrap().map(drop)
+            encoded::check(crate::storage::files::read_from(&file, 0), bytes.len() as u64).unwrap().map(drop)
         };
         assert_eq!(check(&bytes), Ok(()), "{} bytes", bytes.len());
         *bytes.last_mut().unwrap() ^= 1;

@@ -1,4 +1,4 @@
-//! Takes backups, and checks that they hold the writes that the manual promises (C25).
+//! Takes backups, and checks that they hold the writes that the manual promises (C25), also after one has replaced another (D32).
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,6 +9,7 @@ use super::site::{Site, Stray, id};
 use super::writes::{Write, Writes};
 use super::{Operator, SECOND_MS};
 use crate::ambient;
+use crate::backup::lineage::Provenance;
 use crate::backup::{BackupError, BackupSource};
 use crate::client::copy::CopyError;
 use crate::client::socket::Socket;
@@ -40,12 +41,21 @@ impl Socket for Interruptible {
     }
 }
 
-/// Returns the writes in a backup.
-fn load(source: BackupSource) -> Result<Vec<Write>, BackupError> {
-    let mut bytes = Vec::new();
-    source.write_to(&mut bytes)?;
+/// A backup that the operator has taken.
+pub(super) struct TakenBackup {
+    pub bytes: Vec<u8>,
+    pub writes: Vec<Write>,
+    provenance: Provenance,
+}
+
+/// Takes a backup as `BackupSource::save` does.
+fn take(mut source: BackupSource) -> Result<TakenBackup, BackupError> {
+    let (mut bytes, before) = (Vec::new(), source.lineage());
+    let summary = source.write(&mut bytes)?.ok_or(BackupError::Interrupted)?;
+    let provenance = Provenance::new(&summary, source.lineage_since(before));
     let restored = Service::restore_into(Writes::default(), &bytes, CLIENT_SESSIONS_MAX);
-    Ok(restored.map_err(BackupError::Undecodable)?.0.into_machine().applied)
+    let writes = restored.map_err(BackupError::Undecodable)?.0.into_machine().applied;
+    Ok(TakenBackup { bytes, writes, provenance })
 }
 
 impl Operator {
@@ -76,7 +86,7 @@ impl Operator {
         {
             return Err(Violation::new("C25", member, "a healthy group cannot be backed up"));
         }
-        Ok(())
+        self.check_restored_group()
     }
 
     /// Runs the command on a member's host. It may fail, but must not deliver a damaged or outdated state.
@@ -84,20 +94,34 @@ impl Operator {
     pub(super) fn back_up_group(&mut self, member: usize) -> Result<bool, Violation> {
         let (started_at, (socket, group)) = (self.now(), self.open_socket(member));
         let socket = Arc::new(Interruptible(socket, ambient::now() + PATIENCE));
-        let backup = BackupSource::with_socket(socket, group).and_then(load);
-        self.log(format_args!("the backup ends: {:?}", backup.as_ref().map(Vec::len)));
+        let backup = BackupSource::with_socket(socket, group).and_then(take);
+        self.log(format_args!("the backup ends: {:?}", backup.as_ref().map(|backup| backup.writes.len())));
         self.run(0)?;
         let flaw = match backup {
-            Ok(state) => self.with(|site, _| {
-                let missing = site.oracle.missing(started_at, &state);
-                missing.map(|(_, (_, op))| format!("a backup lacks op {op}, which was acknowledged before"))
-            }),
+            Ok(backup) => {
+                let flaw = self.with(|site, _| {
+                    let missing = site.oracle.missing(started_at, &backup.writes);
+                    missing
+                        .map(|(_, (_, op))| format!("a backup lacks op {op}, which was acknowledged before"))
+                });
+                let flaw = flaw.or_else(|| self.replacement_flaw(&backup));
+                self.backups.push(backup);
+                flaw
+            }
             Err(error @ (BackupError::Undecodable(_) | BackupError::Transfer(CopyError::Damaged(_)))) => {
                 Some(error.to_string())
             }
             Err(_) => return Ok(false),
         };
         flaw.map_or(Ok(true), |flaw| Err(Violation::new("C25", member, flaw)))
+    }
+
+    /// A backup may replace an earlier one of the group only if it holds all of its writes.
+    fn replacement_flaw(&self, new: &TakenBackup) -> Option<String> {
+        let bugs = self.with(|_, world| world.bugs);
+        let mut replaced = self.backups.iter().filter(|old| new.provenance.continues(&old.provenance, bugs));
+        let better = replaced.find(|old| !new.writes.starts_with(&old.writes))?;
+        Some(format!("{:?} would replace {:?}, whose writes it lacks", new.provenance, better.provenance))
     }
 
     /// Unless it warns, a backup of a directory holds every write that its member knew to be committed.
@@ -123,7 +147,7 @@ impl Operator {
                 return Ok(false);
             };
             let source = BackupSource::from_contents(member as u8, "".as_ref(), contents, Writes::default());
-            let flaw = match source.and_then(load) {
+            let flaw = match source.and_then(take).map(|backup| backup.writes) {
                 Ok(state) if state.starts_with(&machine.volume.known_committed) => return Ok(true),
                 Err(BackupError::Empty) if machine.volume.known_committed.is_empty() => return Ok(true),
                 Ok(_) => "the backup of its directory lacks committed writes".into(),

@@ -18,12 +18,12 @@ pub(crate) const DNS_LAG_MS_MAX: u64 = 10 * SECOND_MS;
 
 impl World {
     /// Starts the service on a host. The supervisor, if there is one, restarts it whenever it exits.
-    fn start_service(&mut self, node: usize) {
+    pub(super) fn start_service(&mut self, node: usize) {
         self.nodes[node].restart = RestartMode::Normal;
         self.schedule(self.now, SimEvent::Start { node });
     }
 
-    fn kill_service(&mut self, node: usize) {
+    pub(super) fn kill_service(&mut self, node: usize) {
         (self.nodes[node].restart, self.nodes[node].paused_until) = (RestartMode::Never, 0);
         self.kill(node);
         self.nodes[node].kill_countdown = None;

@@ -18,6 +18,7 @@
 //! | `hosts` | starts, stops, moves and copies members |
 //! | `procedures` | the manual's procedures, and the repair that follows the messages (C17, C18) |
 //! | `backups` | backups of a group and of a directory (C25) |
+//! | `restores` | a new group whose directories are marked with a backup (C31) |
 //! | `copies` | groups that serve from an older copy, and the return of a member that knows better (C17, C19) |
 //! | `divergence` | the alarm about a member whose state machine differs (C26) |
 //! | `disks` | changed bits, deleted and replaced files, the size of the log (C27), and slow volumes (C28) |
@@ -44,6 +45,7 @@ mod outages;
 mod outcomes;
 mod probes;
 mod procedures;
+mod restores;
 mod site;
 mod space;
 mod status_checks;
@@ -78,6 +80,8 @@ struct Operator {
     shared: Shared,
     site: Arc<Mutex<Site>>,
     rng: Rng,
+    /// The backups of the running group, oldest first.
+    backups: Vec<backups::TakenBackup>,
 }
 
 impl Operator {
@@ -215,7 +219,7 @@ pub fn run_schedule(seed: u64, schedule: u64, setting: &Setting) -> Outcome {
     let site = Arc::new(Mutex::new(Site::new(&simulator.shared, rng.bool())));
     lock(&simulator.shared).watcher = Some(site.clone());
 
-    let mut operator = Operator { shared: simulator.shared.clone(), site, rng };
+    let mut operator = Operator { shared: simulator.shared.clone(), site, rng, backups: Vec::new() };
     let result = capture_panics(|| catch_unwind(AssertUnwindSafe(|| operator.run_history())));
     let result = result.unwrap_or_else(|panic| Err(Violation::new("panic", 0, panic_message(&*panic))));
     operator.with(|site, world| {

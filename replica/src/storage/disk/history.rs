@@ -23,6 +23,12 @@ pub struct HistoryRecord {
 }
 
 impl HistoryRecord {
+    /// Returns the stored history, if it is readable and belongs to `timeline`.
+    pub(in crate::storage) fn read(files: &dyn Files, timeline: &Timeline) -> Option<History> {
+        let record = Self::parse(&files.read(HISTORY_FILE).ok()?)?;
+        (record.timeline == timeline.id).then_some(record.history)
+    }
+
     fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![0; BODY_BYTES];
         bincode::serde::encode_into_slice(
