@@ -171,17 +171,23 @@ fn documented_procedures_work() {
     hosts.await_group();
     assert_eq!(hosts.run(2, GET_GREETING), "hello\n");
 
-    let script = block(&page, "Backup and restore", "sh");
-    let (backup, restore) = script.split_once('\n').unwrap();
+    let [backup, restore, mark] = &blocks(&page, "Backup and restore", "sh")[..] else {
+        panic!("expected three code blocks")
+    };
     hosts.run_script(0, backup);
-    for host in 0..HOSTS {
-        hosts.run(host, "paxos-demo stop --config cluster.toml --id 0 --force");
-        std::fs::remove_dir_all(hosts.dir(host).join("data")).unwrap();
+    hosts.run(0, "scp store.backup 10.0.0.2:/etc/electrode");
+    hosts.run(0, "scp store.backup 10.0.0.3:/etc/electrode");
+    let mark_and_join = format!("{mark}{}", start.replace("--bootstrap", "--join"));
+    for script in [restore, &mark_and_join] {
+        for host in 0..HOSTS {
+            hosts.run(host, "paxos-demo stop --config cluster.toml --id 0 --force");
+            hosts.await_exit(host);
+            std::fs::remove_dir_all(hosts.dir(host).join("data")).unwrap();
+        }
+        (0..HOSTS).for_each(|host| drop(hosts.run_script(host, script)));
+        hosts.await_group();
+        assert_eq!(hosts.run(1, GET_GREETING), "hello\n");
     }
-    bootstrap(&mut hosts);
-    assert_eq!(hosts.run(1, GET_GREETING), "\n");
-    hosts.run_script(0, restore);
-    assert_eq!(hosts.run(1, GET_GREETING), "hello\n");
 }
 
 #[test]

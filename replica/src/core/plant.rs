@@ -167,6 +167,8 @@ plants! {
     G4, StopStoresNoSnapshot, "H2", "with --operator: a planned stop stores no snapshot";
     G5, ReplayNotCompared, "H2", "with --operator: a replay is not compared with the earlier state";
     G6, RepairDropsLoggedOps, "H3", "unit test only: a repair drops the ops after its snapshot";
+    R5, LaterOpContinuesBackup, "D32", "unit test only: a backup replaces any backup of an earlier op";
+    R6, RestoringMemberCountsAsEmpty, "D16", "unit test only: an empty member bootstraps although another has started from a backup";
     S8, RecoveryProvesStart, "D6", "scenario only: a replacement's request for recovery ends a new group's wait for its voters";
 }
 
@@ -251,7 +253,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 130);
+        assert_eq!(PlantedBug::ALL.len(), 132);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

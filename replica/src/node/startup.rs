@@ -4,7 +4,7 @@ mod bootstrap_probe;
 pub(crate) mod open;
 mod requirements;
 
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Read};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use electrode::types::ReplicaId;
 use self::bootstrap_probe::BootstrapProbeDriver;
 use self::open::{OpenError, replica_config};
 use crate::ambient;
+use crate::backup::{Backup, BackupError, BackupInfo, store_for_first_start};
 use crate::client::session;
 use crate::config::group::Group;
 use crate::config::{ConfigError, Durability, hosts};
@@ -24,7 +25,7 @@ use crate::core::plant::PlantedBug;
 use crate::node::environment::{self, Environment};
 use crate::node::key_source::KeySource;
 use crate::node::names::{HostAddresses, NameCache};
-use crate::storage::layout::BOOTSTRAP_FILE;
+use crate::storage::layout::{BOOTSTRAP_BACKUP_FILE, BOOTSTRAP_FILE};
 use crate::storage::{STATE_FILE, StorageError, first_start};
 
 /// The pause between two polls of the lookups and of the bootstrap probe.
@@ -98,6 +99,14 @@ enum Stage {
     Pausing {
         until: Instant,
     },
+}
+
+/// How the operator allows a member with an empty directory to form a group.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+enum Permission {
+    None,
+    Bootstrap,
+    Restore,
 }
 
 pub(crate) enum Progress {
@@ -189,9 +198,36 @@ impl Startup {
         Self::allow_bootstrap_in(&*environment::system(), data_dir.as_ref())
     }
 
+    /// Like [`Self::allow_bootstrap`], for a new group that starts from a backup, as with [`Builder::restore`](crate::Builder::restore).
+    /// Give every initial voter the same backup. A later mark replaces this one, until the member starts.
+    ///
+    /// This copies the backup into the directory, verifies its checksum and calls `check`, in which [`Backup::load`] can prove that the state
+    /// decodes. The member deletes the copy once its group has formed, so no restart repeats the restore. If the group is already running, the
+    /// member ignores the copy, and starts as a replacement.
+    ///
+    /// # Errors
+    ///
+    /// As for `allow_bootstrap`. Also fails if the backup is damaged or `check` fails. The directory's mark is then unchanged.
+    pub fn allow_restore<T>(
+        data_dir: impl AsRef<Path>,
+        backup: impl Read,
+        check: impl FnOnce(&Backup) -> Result<T, BackupError>,
+    ) -> Result<BackupInfo, BackupError> {
+        let info = store_for_first_start(data_dir.as_ref(), backup, check)?;
+        Self::mark(&*environment::system(), data_dir.as_ref())?;
+        Ok(info)
+    }
+
     pub(crate) fn allow_bootstrap_in(environment: &dyn Environment, dir: &Path) -> Result<(), StorageError> {
-        first_start::check_unformed(&*environment.open_directory(dir)?)?;
-        // The lock is free again, because a waiting member takes it as soon as it sees the mark.
+        let files = environment.open_directory(dir)?;
+        first_start::check_unformed(&*files)?;
+        first_start::remove_backup(&*files)?;
+        drop(files);
+        Self::mark(environment, dir)
+    }
+
+    /// The directory's lock must be free, because a waiting member takes it as soon as it sees the mark.
+    fn mark(environment: &dyn Environment, dir: &Path) -> Result<(), StorageError> {
         environment
             .write_file(dir, BOOTSTRAP_FILE, &[])
             .map_err(StorageError::io("writing", dir.join(BOOTSTRAP_FILE)))
@@ -242,7 +278,7 @@ impl Startup {
             Stage::Probing { group, peers, names, until } => {
                 let (_, probe) = self.probe.as_mut().expect("this stage begins by opening it");
                 let result = probe.poll(&peers).map_err(OpenError::listen(&group, self.id))?;
-                match Self::interpret(result, self.may_bootstrap()?, &group, &names) {
+                match Self::interpret(result, self.permission()?, &group, &names) {
                     Ok(mode) => return Ok(Progress::Ready(group, mode)),
                     Err(reason) if now >= until => return Ok(Progress::Waiting(reason)),
                     Err(_) => self.stage = Stage::Probing { group, peers, names, until },
@@ -283,10 +319,16 @@ impl Startup {
     }
 
     /// D31: members whose volumes are missing look like a new group, so only the operator can allow one.
-    fn may_bootstrap(&self) -> Result<bool, StorageError> {
-        Ok(self.unresolved.auto_bootstrap
+    fn permission(&self) -> Result<Permission, StorageError> {
+        // The mark is written after its backup, so it is looked for first.
+        let may_bootstrap = self.unresolved.auto_bootstrap
             || self.environment.planted_bugs().has(PlantedBug::JoinBootstrapsWithoutMark)
-            || self.has_file(BOOTSTRAP_FILE)?)
+            || self.has_file(BOOTSTRAP_FILE)?;
+        Ok(match may_bootstrap {
+            false => Permission::None,
+            true if self.has_file(BOOTSTRAP_BACKUP_FILE)? => Permission::Restore,
+            true => Permission::Bootstrap,
+        })
     }
 
     fn own_host(&self) -> Option<&str> {
@@ -364,7 +406,7 @@ impl Startup {
     /// Returns the start mode that a result of the bootstrap probe calls for, or the reason to wait.
     fn interpret(
         result: BootstrapProbeResult,
-        may_bootstrap: bool,
+        permission: Permission,
         group: &Group,
         names: &NameCache,
     ) -> Result<StartMode, String> {
@@ -375,12 +417,23 @@ impl Startup {
             ),
             _ => format!("replica {member} at {}", group.display_address(member.index())),
         };
+        let may_bootstrap = permission != Permission::None;
         Err(match result {
             BootstrapProbeResult::ExistingGroup => return Ok(StartMode::Replace),
+            BootstrapProbeResult::RestoringGroup => match permission {
+                Permission::Restore => return Ok(StartMode::Bootstrap),
+                // The others would reject an empty voter (D14).
+                Permission::Bootstrap => return Ok(StartMode::Replace),
+                // The operator marks one directory after another, and a majority of replacements could form no group.
+                Permission::None => "other members are forming a new group from a backup. Mark this member's data directory with the \
+                    same backup, with `paxos-demo bootstrap --restore` or Startup::allow_restore"
+                    .into(),
+            },
             BootstrapProbeResult::NewGroup if may_bootstrap => return Ok(StartMode::Bootstrap),
             BootstrapProbeResult::NewGroup | BootstrapProbeResult::Listening if !may_bootstrap => {
                 "no member has any state. If the group has run before, check that its volumes are mounted. To form a new, \
-                 empty group, mark each member's data directory with `paxos-demo bootstrap` or Startup::allow_bootstrap"
+                 empty group, mark each member's data directory with `paxos-demo bootstrap` or Startup::allow_bootstrap. To \
+                 start it from a backup, use `paxos-demo bootstrap --restore` or Startup::allow_restore"
                     .into()
             }
             BootstrapProbeResult::NewGroup | BootstrapProbeResult::Listening => "no member in cluster.toml has any state. \

@@ -14,6 +14,7 @@ use electrode_replica::Durability;
 /// Run one replica of a group.
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("redis").multiple(true).args(["resp", "resp_tls", "resp_unix"])))]
+#[command(group(ArgGroup::new("new_group").args(["bootstrap", "restore"])))]
 pub struct ReplicaArgs {
     /// The group's cluster.toml.
     #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
@@ -78,6 +79,10 @@ pub struct ReplicaArgs {
     /// Allow an empty data directory, at the replica's first start. It fails once the group has formed.
     #[arg(long)]
     pub bootstrap: bool,
+    /// Like --bootstrap, but the new group starts with the data of this backup. Give every voter the same file. With
+    /// --join, use `paxos-demo bootstrap --restore` instead.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["replace", "join"])]
+    pub restore: Option<PathBuf>,
     /// Replace a replica whose data directory is lost: allow an empty directory and recover from the other replicas.
     /// From then on, the lost directory is an outdated copy.
     #[arg(long, conflicts_with = "bootstrap", requires = "data_dir")]
@@ -88,7 +93,7 @@ pub struct ReplicaArgs {
     pub join: bool,
     /// Form a new group even though members are missing. If one of them belonged to this group before, all its data is
     /// lost.
-    #[arg(long, requires = "bootstrap")]
+    #[arg(long, requires = "new_group")]
     pub without_missing: bool,
     /// Durability of acknowledged writes [default: as in the configuration].
     #[arg(long, value_enum)]

@@ -25,7 +25,7 @@ pub(crate) fn storage(error: &StorageError) -> &'static str {
         StorageError::AlreadyFormed { .. } => " (remove --bootstrap)",
         StorageError::NoLog { .. } | StorageError::Damaged { .. } => " (use --replace)",
         StorageError::WrongReplica { .. } => " (--id and --data-dir)",
-        StorageError::WrongConfig { .. } => " (use --bootstrap after `paxos-demo adopt`)",
+        StorageError::WrongConfig { .. } => " (use --restore after `paxos-demo adopt`)",
         StorageError::WrongMachine { .. } => " (use `paxos-demo recover`)",
         _ => "",
     }
@@ -40,7 +40,7 @@ pub(crate) fn driver(error: &DriverError) -> &'static str {
             ". Use --bootstrap or --replace, respectively. `paxos-demo backup --data-dir` can save the old directory"
         }
         DriverError::Fatal(Fatal::StateLost { .. }) => {
-            ". `paxos-demo backup --from N` saves the state of replica N, and `paxos-demo adopt` also restores it into a new group"
+            ". `paxos-demo backup --from N` saves the state of replica N, and `paxos-demo adopt` also prepares a new group that starts from it"
         }
         DriverError::Fatal(Fatal::Refused { reason: Refusal::REMOVED | Refusal::REPEATED, .. }) => "",
         DriverError::Fatal(Fatal::Refused { reason: Refusal::FENCED | Refusal::CONFLICT, .. }) => {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use electrode::config::{EndpointConfig, TcMechanism};
-use electrode_replica::{Group, OpenError, RawNode, StartMode, Startup, Stopped};
+use electrode_replica::{Backup, Group, OpenError, RawNode, StartMode, Startup, Stopped};
 use socket2::{Domain, SockRef, Socket, Type};
 use tokio::sync::watch;
 
@@ -144,7 +144,7 @@ pub(crate) fn run(args: &ReplicaArgs) -> Result<(), ServeError> {
             (Err(OpenError::Storage(StorageError::Io { source, .. })), Some(dir))
                 if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
                     && mode == StartMode::Restart
-                    && !(args.bootstrap || args.replace) =>
+                    && !(args.bootstrap || args.replace || args.restore.is_some()) =>
             {
                 // Refuse clients meanwhile, so that they try another replica.
                 let mut ports = [&resp, &resp_tls].into_iter().flatten().map(SockRef::from);
@@ -306,6 +306,10 @@ fn start_node(
     }
     if let Some(dir) = &args.kernel_logs {
         builder = builder.kernel_logs(dir);
+    }
+    if let Some(file) = &args.restore {
+        crate::admin::backup_file::check_is_store(&Backup::open(file)?)?;
+        builder = builder.restore(file);
     }
     builder.start()
 }

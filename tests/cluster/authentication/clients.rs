@@ -100,7 +100,7 @@ fn clients_need_a_valid_key() {
     assert!(command(&config, &backup).status.success());
     let admin_commands: [&[&str]; 9] = [
         &backup,
-        &["restore", backup[1]],
+        &["restore", "--merge", backup[1]],
         &["reload"],
         &["stop", "--id", "0"],
         &["recover"],

@@ -106,9 +106,7 @@ fn disk_group_turns_on_keys() {
 fn memory_group_moves_to_disk() {
     require_root!();
     let steps = blocks(&page("migrating.md"), "Change the durability", "sh");
-    let [create, first_stop, last_stop, save, start, restore, restart] = &steps[..] else {
-        panic!("expected seven blocks")
-    };
+    let [create, first_stop, last_stop, save, start] = &steps[..] else { panic!("expected five blocks") };
     assert_protects_without_loss(start_without_keys("memory"), |hosts| {
         hosts.run_script(0, create);
         hosts.run_script(1, first_stop);
@@ -119,7 +117,5 @@ fn memory_group_moves_to_disk() {
             hosts.run_script(host, start);
         }
         hosts.await_group();
-        hosts.run_script(0, restore);
-        (0..HOSTS).for_each(|host| drop(hosts.run_script(host, restart)));
     });
 }

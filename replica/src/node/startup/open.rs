@@ -11,7 +11,7 @@ use electrode::config::{Acks, EndpointConfig};
 use electrode::types::{OpNumber, ReplicaId};
 use electrode::{Choice, Endpoint};
 
-use crate::backup::{BackupError, Restore};
+use crate::backup::{BackupError, Restore, marked_restore};
 use crate::client::session;
 use crate::config::group::Group;
 use crate::config::key_file::KeyFileError;
@@ -215,7 +215,7 @@ impl OpenOptions {
         let needs_key = self.group.client_key_file.is_some();
         let key_file = self.keys.as_mut().map(KeySource::read_for_member).transpose()?;
         let bound = self.group.bind_address(self.id).map_err(OpenError::listen(&self.group, self.id))?;
-        let restore = match &self.backup {
+        let mut restore = match &self.backup {
             Some(_) if self.if_empty == IfEmpty::Lost => return Err(BackupError::Replacement.into()),
             Some(file) => {
                 self.if_empty = IfEmpty::New;
@@ -241,6 +241,9 @@ impl OpenOptions {
         };
         if let Some(files) = &files {
             settings.if_empty = first_start::decide(&**files, settings, plants)?;
+            if restore.is_none() {
+                restore = marked_restore(&**files, settings.if_empty)?;
+            }
         }
         let is_bootstrap = settings.if_empty == IfEmpty::New && restore.is_none() && !self.group.joins;
         let reset =
@@ -256,6 +259,9 @@ impl OpenOptions {
             Some(files) => {
                 let stored = self.environment.open_storage(files.clone(), &self.kernel_logs, settings)?;
                 first_start::remove_mark(&**files)?;
+                if restore.is_none() {
+                    first_start::remove_backup(&**files)?;
+                }
                 stored
             }
             None => MemoryStorage::without_directory(id, config_hash),

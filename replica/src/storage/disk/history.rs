@@ -44,6 +44,12 @@ pub(super) fn decode_sector<T: DeserializeOwned>(magic: [u8; 8], bytes: &[u8]) -
 }
 
 impl HistoryRecord {
+    /// Returns the stored history, if it is readable and belongs to `timeline`.
+    pub(in crate::storage) fn read(files: &dyn Files, timeline: &Timeline) -> Option<History> {
+        let record = Self::parse(&files.read(HISTORY_FILE).ok()?)?;
+        (record.timeline == timeline.id).then_some(record.history)
+    }
+
     fn encode(&self) -> Vec<u8> {
         encode_sector(MAGIC, &(self.timeline, &self.history))
     }
