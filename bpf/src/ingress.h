@@ -37,7 +37,7 @@ static __always_inline int elec_handle(void *ctx, bool xdp, struct elec_frame *f
 	/* A vote is a follower's ack. ASK_TAIL is a quorum read's request for our last op, and TAIL is its response. */
 	bool vote = h->kind == ELEC_KIND_PREPARE_OK, is_ask_tail = h->kind == ELEC_KIND_ASK_TAIL;
 	__u32 from = h->sender;
-	__u64 gate;
+	__u64 gate, expected;
 	int verdict;
 
 	if (!c || !elec_is_for_host(ctx, xdp, f->l3.eth.h_dest, c))
@@ -67,9 +67,12 @@ static __always_inline int elec_handle(void *ctx, bool xdp, struct elec_frame *f
 	    !elec_from_member(f, &cfg->members[elec_clamp(0, from, ELEC_MEMBERS_MAX - 1)]))
 		return ELEC_DROP_SOURCE;
 	/* Drop packets of an unexpected incarnation (STRANGER), such as those sent before the sender restarted. */
-	if (!h->incarnation || h->incarnation != (elec_sender_word(c, h) & ~ELEC_MEMBER_DIVERTED))
+	expected = elec_sender_word(c, h);
+	/* If the sender is diverted and none is expected, user space decides. */
+	if (!h->incarnation || (expected != ELEC_MEMBER_DIVERTED && h->incarnation != (expected & ~ELEC_MEMBER_DIVERTED)))
 		return vote ? ELEC_DROP_VOTE_STRANGER : ELEC_DROP_SOURCE;
-	if (vote && from == elec_params.self)
+	/* L2: an ack names the incarnation of the leader that it is for, or 0 if its sender runs an older release. */
+	if (vote && (from == elec_params.self || (h->commit && h->commit != elec_params.incarnation)))
 		return ELEC_DROP_VOTE_STRANGER;
 	/* The payload fits neither a slot nor the checksum loop. The stack verifies it, and user space logs it. */
 	if (h->payload_bytes > elec_payload_max() || f->body_bytes > elec_payload_max())
@@ -82,7 +85,7 @@ static __always_inline int elec_handle(void *ctx, bool xdp, struct elec_frame *f
 	if (verdict >= 0)
 		return verdict;
 	/* F15: no packet of this member has reached the socket lately, so let the host's input rules see this one. */
-	if (elec_sender_word(c, h) & ELEC_MEMBER_DIVERTED)
+	if (expected & ELEC_MEMBER_DIVERTED)
 		return ELEC_PASS_OFFLOAD_OFF;
 
 	if (vote)

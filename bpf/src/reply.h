@@ -68,9 +68,12 @@ static __always_inline void elec_reverse_headers(struct elec_frame *f, __u32 pay
 static __always_inline void elec_ack_headers(struct elec_frame *f)
 {
 	struct elec_hdr *h = &f->l4.hdr;
+	__u32 requester = h->incarnation;
 
 	h->targets = 1u << (h->sender & 31);
 	elec_reverse_headers(f, 0);
+	/* L2: the reply is only for the incarnation that sent the request. */
+	h->commit = requester;
 	/* view, first, last, round_tag, leader_epoch, group, config_hash and the key echo the Prepare. */
 	h->kind = h->kind == ELEC_KIND_ASK_TAIL ? ELEC_KIND_TAIL : ELEC_KIND_PREPARE_OK;
 	h->flags &= ELEC_FLAG_KEY_1;

@@ -88,6 +88,8 @@ fn open_on_hosts(fabric: &Fabric) -> Result<Vec<Endpoint>, Box<dyn Error>> {
         let mut config = EndpointConfig::new(members.clone(), ReplicaId(i as u8));
         // No other machine can reach these hosts. On a real network, set `keys` instead.
         config.protected = false;
+        // Peers expect incarnation 1 from the start, so the kernel handles even the first op. A restart must raise it.
+        config.incarnation = 1;
         endpoints.push(host.netns().run(|| Endpoint::open(config))??);
     }
     Ok(endpoints)

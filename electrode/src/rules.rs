@@ -84,6 +84,16 @@ pub(crate) fn admit_ack(
     Ok(sender)
 }
 
+/// Checks that an ack is not for an earlier incarnation of this leader (L2). An ack of an older release names none.
+pub(crate) fn admit_addressee(incarnation: u32, ack: &Header) -> Result<(), Verdict> {
+    let addressee = ack.commit.get();
+    if addressee == 0 || addressee == u64::from(incarnation) {
+        Ok(())
+    } else {
+        Err(Verdict::DropVoteStranger)
+    }
+}
+
 /// Like [`admit_ack`], for a quorum read's request or response (L16).
 pub(crate) fn admit_peer(
     me: ReplicaId,

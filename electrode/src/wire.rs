@@ -3,11 +3,11 @@
 //! | kind | first, last | commit | targets | payload |
 //! |---|---|---|---|---|
 //! | Prepare | the batch, `1 <= first <= last` | commit number | the recipients | the batch |
-//! | PrepareOk | `last` is acknowledged; `first` is echoed but unused | 0 | the leader | none |
+//! | PrepareOk | `last` is acknowledged; `first` is echoed but unused | the leader's incarnation | the leader | none |
 //! | Commit | 0, 0 | commit number | the recipients | none |
 //! | Message | 0, 0; in a fragment, offset and total length | 0 | the recipients, or 0 | any |
 //! | AskTail | `first` is the requester's incarnation | 0 | the recipients | none |
-//! | Tail | `first` is echoed; `last` is the log's tail | 0 | the requester | none |
+//! | Tail | `first` is echoed; `last` is the log's tail | the requester's incarnation | the requester | none |
 //!
 //! AskTail requests a member's last op for a quorum read, and Tail is the response.
 //!
@@ -106,10 +106,12 @@ impl Origin {
     /// Builds a cumulative ack of ops `1..=batch.last` in `batch.view` (F9).
     ///
     /// The view, leader epoch and round tag must come from a Prepare of that view. The commit number is not
-    /// echoed, because a leader must never learn it from a follower.
-    pub fn prepare_ok(&self, batch: &Batch, leader: Option<ReplicaId>) -> Header {
+    /// echoed, because a leader must never learn it from a follower. Its field names the leader's incarnation
+    /// instead, so that a later incarnation ignores the ack (L2).
+    pub fn prepare_ok(&self, batch: &Batch, leader: Option<ReplicaId>, leader_incarnation: u32) -> Header {
         let leader = leader.map_or(ReplicaSet::EMPTY, |leader| ReplicaSet::EMPTY.with(leader));
-        Header { targets: leader.mask().into(), ..self.batch_header(Kind::PrepareOk, batch) }
+        let (targets, commit) = (leader.mask().into(), u64::from(leader_incarnation).into());
+        Header { targets, commit, ..self.batch_header(Kind::PrepareOk, batch) }
     }
 
     /// Builds a Commit (F10). The endpoint adds the sequence number.
@@ -153,7 +155,7 @@ impl Origin {
 pub fn prepare_ok(prepare: &Header, me: ReplicaId, incarnation: u32, last: OpNumber) -> Header {
     let (group, config_hash) = (prepare.group.get(), prepare.config_hash.get());
     let me = Origin { group, config_hash, sender: Some(me), incarnation };
-    let ack = me.prepare_ok(&Batch { last, ..prepare.batch() }, prepare.sender());
+    let ack = me.prepare_ok(&Batch { last, ..prepare.batch() }, prepare.sender(), prepare.incarnation.get());
     Header { flags: prepare.flags & abi::FLAG_KEY_1, ..ack }
 }
 

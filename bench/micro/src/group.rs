@@ -57,7 +57,7 @@ impl Group {
         assert_eq!(addresses.len(), config.members, "the testbed and the group differ in size");
         let open = |member| {
             let mut endpoint = EndpointConfig::new(addresses.clone(), ReplicaId(member as u8));
-            endpoint.protected = false;
+            (endpoint.protected, endpoint.incarnation) = (false, 1);
             endpoint.backend = config.backend;
             endpoint.offloads = config.offloads;
             endpoint.log_slots = LOG_SLOTS;

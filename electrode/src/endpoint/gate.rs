@@ -188,7 +188,7 @@ impl Gate<'_> {
         leader: ReplicaId,
         last_op: OpNumber,
     ) -> Result<()> {
-        let Endpoint { gate, config, .. } = &*self.0;
+        let Endpoint { gate, config, incarnations, .. } = &*self.0;
         // Opening an open gate would lose ops that were acknowledged but not yet drained.
         gate.require(GateState::Frozen, "opening the gate")?;
         let reason = if leader.index() >= config.members.len() {
@@ -197,6 +197,16 @@ impl Gate<'_> {
             format!("member {leader} cannot follow itself: call `lead` (duty 13)")
         } else if last_op > OpNumber::MAX {
             format!("op {last_op} must fit in 48 bits")
+        } else if incarnations.is_random
+            && state == GateState::Follow
+            && gate.epoch == Epoch(0)
+            && last_op > OpNumber(0)
+        {
+            // L20: this endpoint cannot tell the leader that sent those ops from a later incarnation.
+            format!(
+                "a member that starts with a log, here up to op {last_op}, needs a persistent incarnation: set \
+                 `EndpointConfig::incarnation`, and increase it at each start (duty 1)"
+            )
         } else if let Some(op) = gate.acknowledged
             && (view, leader) == (gate.view, gate.leader)
             && last_op < op

@@ -325,7 +325,7 @@ mod tests {
             round_tag: tag,
             leader_epoch: Epoch(1),
         };
-        origin.prepare_ok(&batch, Some(ReplicaId(0)))
+        origin.prepare_ok(&batch, Some(ReplicaId(0)), 0)
     }
 
     fn completed(leader: &mut Leader) -> Vec<u64> {

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::encryption::Encryption;
+use super::incarnations::Incarnations;
 use super::{CacheIndex, Endpoint, GateControl, Leader, PathMonitor, PlantedBugs, Receiver, Sender};
 use crate::backend::FastPath;
 #[cfg(ebpf)]
@@ -102,10 +103,11 @@ impl Endpoint {
     /// Opens an endpoint on the interface that `find` returns. `log` is the pinned log's directory, which is
     /// checked if the kernel will log Prepares.
     pub(super) fn open_on(
-        config: EndpointConfig,
+        mut config: EndpointConfig,
         log: Option<&Path>,
         find: impl FnOnce(&EndpointConfig) -> Result<Interface>,
     ) -> Result<Self> {
+        let incarnations = Incarnations::complete(&mut config);
         config.validate()?;
         let addr = config.addr();
         let syscall_mode = match config.backend {
@@ -131,7 +133,8 @@ impl Endpoint {
             poller.add(source).map_err(Error::io("watching a descriptor"))?;
         }
 
-        let mut endpoint = Self::from_parts(config, payload_bytes_max, socket, fast_path, choice);
+        let mut endpoint =
+            Self::from_parts(config, incarnations, payload_bytes_max, socket, fast_path, choice);
         endpoint.monitor = monitor;
         endpoint.group_socket = group_socket;
         endpoint.set_up_gro(&interface);
@@ -143,12 +146,14 @@ impl Endpoint {
     /// Assembles an endpoint with its gate frozen.
     fn from_parts(
         config: EndpointConfig,
+        incarnations: Incarnations,
         payload_bytes_max: usize,
         socket: BatchSocket,
         fast_path: Box<dyn FastPath>,
         choice: Choice,
     ) -> Self {
-        Self {
+        let mut endpoint = Self {
+            incarnations,
             gate: GateControl::new(),
             sender: Sender::new(&config),
             receiver: Receiver::new(&config),
@@ -171,7 +176,11 @@ impl Endpoint {
             events_since_wait: 0,
             orphaned_filters_expiry_ns: 0,
             stats: Stats::default(),
+        };
+        for peer in endpoint.config.peers().iter() {
+            endpoint.publish_incarnation(peer);
         }
+        endpoint
     }
 
     /// Opens a simulated endpoint with its gate frozen. [`Endpoint::wait`] returns at once, so the simulator
@@ -179,25 +188,22 @@ impl Endpoint {
     #[cfg(feature = "simulation")]
     #[doc(hidden)]
     pub fn open_simulated(
-        config: EndpointConfig,
+        mut config: EndpointConfig,
         transport: Box<dyn crate::net::socket::Transport>,
         fast_path: Box<dyn FastPath>,
         clock: Clock,
         bugs: PlantedBugs,
     ) -> Result<Self> {
+        let incarnations = Incarnations::complete(&mut config);
         config.validate()?;
         let capacity = config.payload_room(1500);
         let payload_bytes_max = config.payload_bytes_max.unwrap_or(capacity);
         let choice = Choice { backend: "simulated", hook: "none", reason: None };
         let socket = BatchSocket::simulated(transport);
-        let mut endpoint = Self::from_parts(config, payload_bytes_max, socket, fast_path, choice);
+        let mut endpoint =
+            Self::from_parts(config, incarnations, payload_bytes_max, socket, fast_path, choice);
         endpoint.clock = clock;
         endpoint.planted_bugs = bugs;
-        // The eBPF backend does the same when it opens.
-        for peer in endpoint.config.peers().iter() {
-            let incarnation = endpoint.config.peer_incarnation;
-            endpoint.fast_path.expect_incarnation(peer, incarnation);
-        }
         Ok(endpoint)
     }
 }

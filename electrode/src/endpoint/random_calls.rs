@@ -144,7 +144,7 @@ impl Run {
         let keys = (rng.u8(..4) == 0).then(|| keys(rng.bool()));
         let endpoints = std::array::from_fn(|me| {
             let mut config = EndpointConfig::new((0..MEMBERS).map(address).collect(), ReplicaId(me as u8));
-            config.protected = false;
+            (config.protected, config.incarnation) = (false, 1);
             (config.quorum_window, config.may_grow, config.keys) =
                 (1 << rng.u8(..5), rng.bool(), keys.clone());
             let socket = Socket { address: address(me), network: Arc::clone(&network), rng: rng.fork() };

@@ -331,6 +331,7 @@ impl Endpoint {
         let Some(kind) = header.kind() else { return Ok(()) };
         let sender = header.sender().filter(|sender| self.has_address(*sender, from));
         if let Some(sender) = sender {
+            self.adopt_incarnation(sender, header.incarnation.get());
             self.on_passed_input_rules(sender);
         }
         if kind == Kind::Message {
@@ -485,6 +486,7 @@ impl Endpoint {
         let expected = |peer: ReplicaId| self.receiver.incarnations[peer.index()];
         if kind == Kind::PrepareOk {
             rules::admit_ack(self.config.me, members, expected, header, from)?;
+            rules::admit_addressee(self.config.incarnation, header)?;
             if !self.leader.is_current(self.gate.view(), header) {
                 return Err(Verdict::DropVoteStale);
             }

@@ -82,18 +82,19 @@ impl Run {
         let config = &kernel.config;
         if !kernel.plants.source_unchecked {
             let leader = ReplicaId(u8::try_from(config.leader).unwrap_or(u8::MAX));
-            let expected = |id| kernel.incarnation(id);
+            let expected = |id| kernel.incarnation(id, self.header().incarnation.get());
             rules::admit_leader(leader, &config.members, expected, self.header(), self.datagram().from)?;
         }
         self.verify(kernel)
     }
 
     pub(super) fn admit_ack(&mut self, kernel: &Kernel) -> Next {
-        let expected = |id| kernel.incarnation(id);
+        let expected = |id| kernel.incarnation(id, self.header().incarnation.get());
         if !kernel.plants.source_unchecked {
             let members = &kernel.config.members;
             let from = self.datagram().from;
             rules::admit_ack(kernel.params.me, members, expected, self.header(), from)?;
+            rules::admit_addressee(kernel.params.incarnation, self.header())?;
         } else if self.header().sender().is_none() {
             return Err(Verdict::DropSource);
         }
@@ -101,7 +102,7 @@ impl Run {
     }
 
     pub(super) fn admit_peer(&mut self, kernel: &Kernel) -> Next {
-        let expected = |id| kernel.incarnation(id);
+        let expected = |id| kernel.incarnation(id, self.header().incarnation.get());
         let (me, members) = (kernel.params.me, &kernel.config.members);
         rules::admit_peer(me, members, expected, self.header(), self.datagram().from)?;
         self.verify(kernel)

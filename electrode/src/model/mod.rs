@@ -182,8 +182,13 @@ impl Kernel {
         &mut self.rounds[index]
     }
 
-    fn incarnation(&self, member: ReplicaId) -> u32 {
-        u32::try_from(self.control.incarnation[member.index()] & !MEMBER_DIVERTED).unwrap_or_default()
+    /// Returns the incarnation to expect of a packet that claims `claimed`. User space decides for a diverted member of
+    /// which none is expected.
+    fn incarnation(&self, member: ReplicaId, claimed: u32) -> u32 {
+        match self.control.incarnation[member.index()] {
+            MEMBER_DIVERTED => claimed,
+            word => u32::try_from(word & !MEMBER_DIVERTED).unwrap_or_default(),
+        }
     }
 
     fn is_diverted(&self, member: u8) -> bool {

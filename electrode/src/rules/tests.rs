@@ -15,7 +15,7 @@ fn ack(sender: u8, last: u64, round_tag: u64) -> Header {
         round_tag,
         leader_epoch: Epoch(5),
     };
-    origin.prepare_ok(&batch, Some(ReplicaId(0)))
+    origin.prepare_ok(&batch, Some(ReplicaId(0)), 0)
 }
 
 fn round(last: u64, bits: u32, voters: u32, threshold: u32) -> RoundState {

@@ -40,7 +40,7 @@ fn ack_echoes_the_round_and_nothing_else() {
     assert_eq!(ack.batch(), BATCH);
     assert_eq!((ack.group, ack.config_hash), (header.group, header.config_hash));
     assert_eq!((ack.sender(), ack.incarnation.get()), (Some(ReplicaId(2)), 8));
-    assert_eq!((ack.commit().0, ack.targets.get(), ack.payload_bytes.get()), (0, 1 << LEADER_ID.0, 0));
+    assert_eq!((ack.commit().0, ack.targets.get(), ack.payload_bytes.get()), (3, 1 << LEADER_ID.0, 0));
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn both_ack_constructors_agree() {
     let header = LEADER.prepare(&BATCH, OpNumber(9), ReplicaSet::all(3), 7);
     let me = Origin { sender: Some(ReplicaId(2)), incarnation: 8, ..LEADER };
     let batch = Batch { last: OpNumber(15), ..BATCH };
-    let ack = me.prepare_ok(&batch, Some(LEADER_ID));
+    let ack = me.prepare_ok(&batch, Some(LEADER_ID), LEADER.incarnation);
     assert_eq!(ack, prepare_ok(&header, ReplicaId(2), 8, OpNumber(15)));
 }
 

@@ -22,6 +22,7 @@ fn peer_and_config() -> (UdpSocket, EndpointConfig) {
     let own = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let mut config = EndpointConfig::new(vec![own, peer.local_addr().unwrap()], ReplicaId(0));
     (config.backend, config.log_slots, config.quorum_window) = (UDP, 16, 16);
+    config.incarnation = 1;
     (peer, config)
 }
 

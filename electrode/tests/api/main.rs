@@ -20,6 +20,7 @@ mod misuse;
 #[cfg(feature = "fabric")]
 mod quorum_example;
 mod removed;
+mod restarts;
 
 use std::net::UdpSocket;
 
@@ -34,7 +35,7 @@ fn loopback_group<const N: usize>(configure: impl Fn(&mut EndpointConfig)) -> [E
         let members = sockets.map(|socket| socket.local_addr().unwrap());
         std::array::from_fn(|me| {
             let mut config = EndpointConfig::new(members.to_vec(), ReplicaId(me as u8));
-            config.backend = Backend::Udp(UdpSend::Mmsg);
+            (config.backend, config.incarnation) = (Backend::Udp(UdpSend::Mmsg), 1);
             configure(&mut config);
             Endpoint::open(config)
         })

@@ -45,7 +45,7 @@ pub fn open_with_gate_lease(
     adjust: &dyn Fn(&mut EndpointConfig),
 ) -> Endpoint {
     let mut config = EndpointConfig::new(members(fabric, n), ReplicaId(i as u8));
-    config.protected = false;
+    (config.protected, config.incarnation) = (false, 1);
     config.log_slots = 256;
     config.quorum_window = 256;
     adjust(&mut config);

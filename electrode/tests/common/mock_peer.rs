@@ -131,7 +131,7 @@ impl MockPeer {
 
     /// Builds the ack of `last` in response to member 0's Prepare `p`.
     pub fn ack_datagram(&self, p: &Prepare, last: u64) -> Vec<u8> {
-        let prepare = Header { sender: 0, ..self.header(p) };
+        let prepare = Header { sender: 0, incarnation: 1.into(), ..self.header(p) };
         let me = self.origin.sender.unwrap();
         let ack = wire::prepare_ok(&prepare, me, self.origin.incarnation, OpNumber(last));
         self.with_auth_tag(ack.as_bytes().to_vec())

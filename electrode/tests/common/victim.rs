@@ -41,7 +41,7 @@ impl Attachment {
 /// Returns the configuration of member `me`, with all offloads enabled.
 pub fn config(members: Vec<SocketAddr>, me: usize, attachment: Attachment) -> EndpointConfig {
     let mut config = EndpointConfig::new(members, ReplicaId(me as u8));
-    config.protected = false;
+    (config.protected, config.incarnation) = (false, 1);
     config.backend = Backend::Ebpf;
     (config.log_slots, config.quorum_window) = (64, 64);
     match attachment {

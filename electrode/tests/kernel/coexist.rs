@@ -263,7 +263,7 @@ fn detached_programs_are_reattached() {
 
 fn open_with_hook(fabric: &Fabric, hook: Hook) -> Result<Endpoint, Error> {
     let mut config = EndpointConfig::new(members(fabric, 2), ReplicaId(1));
-    config.protected = false;
+    (config.protected, config.incarnation) = (false, 1);
     (config.backend, config.hook, config.log_slots) = (Backend::Ebpf, hook, 64);
     fabric.host(1).netns().run(|| Endpoint::open(config)).unwrap()
 }

@@ -17,7 +17,7 @@ fn open(fabric: &Fabric, group: usize, backend: Backend) -> electrode::Result<En
     let mut members = members(fabric, 2);
     members.iter_mut().for_each(|member| member.set_port(member.port() + group as u16));
     let mut config = EndpointConfig::new(members, ReplicaId(1));
-    config.protected = false;
+    (config.protected, config.incarnation) = (false, 1);
     config.backend = backend;
     fabric.host(1).netns().run(|| Endpoint::open(config)).unwrap()
 }

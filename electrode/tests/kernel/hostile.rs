@@ -183,7 +183,7 @@ fn small_mtu_limits_payload() {
     // `payload_bytes_max` may exceed the local MTU, to match a peer with a larger one. The endpoint accepts
     // that peer's payloads, and the IP stack fragments outgoing ones.
     let mut config = EndpointConfig::new(members(&fabric, 2), ReplicaId(1));
-    config.protected = false;
+    (config.protected, config.incarnation) = (false, 1);
     config.payload_bytes_max = Some(1392);
     let endpoint = open_on_host_1(&fabric, config).unwrap();
     assert_eq!((endpoint.payload_bytes_max(), endpoint.path_payload_bytes()), (1392, 492));
@@ -220,7 +220,7 @@ fn non_ethernet_interface_is_rejected() {
     require!(root);
     let fabric = fabric(2, Family::V4);
     let mut config = EndpointConfig::new(members(&fabric, 2), ReplicaId(1));
-    config.protected = false;
+    (config.protected, config.incarnation) = (false, 1);
     config.backend = Backend::Ebpf;
     config.interface = Some("lo".into());
     let text = open_on_host_1(&fabric, config.clone()).err().expect("lo is rejected").to_string();

@@ -164,7 +164,7 @@ fn log_directory_is_validated_before_attaching() {
     let mut ports = 7001..;
     let mut open = |backend, hook, log| {
         let mut config = EndpointConfig::new(members(&fabric, 2), ReplicaId(1));
-        config.protected = false;
+        (config.protected, config.incarnation) = (false, 1);
         (config.backend, config.hook) = (backend, hook);
         // Use a new port each time, because a child that another test has just forked can briefly keep the previous socket open.
         config.members[1].set_port(ports.next().unwrap());

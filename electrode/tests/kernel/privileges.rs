@@ -55,7 +55,7 @@ fn open_with<T: Send>(
     callback: impl FnOnce(Result<Endpoint>) -> T + Send,
 ) -> T {
     let mut config = EndpointConfig::new(members(fabric, 2), ReplicaId(1));
-    config.protected = false;
+    (config.protected, config.incarnation) = (false, 1);
     (config.log_slots, config.quorum_window) = (64, 64);
     adjust(&mut config);
     let work = || {
@@ -160,7 +160,7 @@ fn child_that_drops_all() {
     fabric.host(1).netns().enter_current_thread().unwrap();
     become_nobody();
     let mut config = EndpointConfig::new(members(&fabric, 2), ReplicaId(1));
-    config.protected = false;
+    (config.protected, config.incarnation) = (false, 1);
     (config.log_slots, config.quorum_window) = (64, 64);
     (config.backend, config.hook, config.tc) = (Backend::Ebpf, hook, tc);
     let mut follower = Endpoint::open(config).unwrap();

@@ -132,7 +132,7 @@ fn only_one_endpoint_claims_a_port() {
     require!(root);
     let fabric = fabric(2, Family::V4);
     let mut config = EndpointConfig::new(members(&fabric, 2), ReplicaId(0));
-    config.protected = false;
+    (config.protected, config.incarnation) = (false, 1);
     config.backend = UDP;
     let (netns, start) = (fabric.host(0).netns(), Barrier::new(2));
     let open = || {

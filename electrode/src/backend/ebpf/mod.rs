@@ -250,9 +250,6 @@ impl Ebpf {
             pinned: None,
             control,
         };
-        for peer in config.peers().iter() {
-            ebpf.expect_incarnation(peer, config.peer_incarnation);
-        }
         ebpf.set_log_only(config.acks == Acks::ByCaller);
         (0..2).for_each(|slot| ebpf.key_slots.write(slot, ebpf.key(slot)));
         // The first broadcast needs the member addresses. The view and leader are set when the gate opens.

@@ -36,7 +36,7 @@ impl Endpoint {
         silent_checks[member.index()] = 0;
         if diverted.contains(member) {
             *diverted = diverted.without(member);
-            self.fast_path.expect_incarnation(member, self.receiver.expected_incarnation(member));
+            self.publish_incarnation(member);
         }
     }
 

@@ -51,9 +51,10 @@ impl Endpoint {
             // the leader retransmits (F8).
             return Ok(());
         }
+        let (batch, leader) = (self.receiver.last_batch.batch(op), self.gate.leader());
         let ack =
-            self.sender.origin().prepare_ok(&self.receiver.last_batch.batch(op), Some(self.gate.leader()));
-        queue_ack(&mut self.socket, &mut self.stats, &ack, self.config.members[self.gate.leader().index()]);
+            self.sender.origin().prepare_ok(&batch, Some(leader), self.receiver.expected_incarnation(leader));
+        queue_ack(&mut self.socket, &mut self.stats, &ack, self.config.members[leader.index()]);
         Ok(())
     }
 
@@ -104,7 +105,8 @@ impl Endpoint {
     pub fn expect_incarnation(&mut self, peer: ReplicaId, incarnation: u32) {
         let Some(expected) = self.receiver.incarnations.get_mut(peer.index()) else { return };
         let before = std::mem::replace(expected, incarnation);
-        self.fast_path.expect_incarnation(peer, incarnation);
+        self.stop_adopting(peer);
+        self.publish_incarnation(peer);
         if before != incarnation {
             self.encryption.header_tags.on_restart(peer);
             // A new incarnation restarts its sequence numbers.
