@@ -170,7 +170,7 @@ impl Server {
         Ok(Self { address, closing, stop: Some(stop), thread: Some(thread) })
     }
 
-    /// Stops accepting requests. Returns whether all requests in progress have been answered; call it until it returns `true`.
+    /// Stops accepting requests. Returns whether all requests in progress have been answered, and the replies delivered; call it until it returns `true`.
     pub fn close(&self) -> bool {
         self.closing.shut_down();
         self.closing.is_done()
@@ -344,14 +344,15 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     shared.clients.fetch_add(1, Ordering::Relaxed);
     shared.served.fetch_add(1, Ordering::Relaxed);
     let client = Client::new(Arc::clone(&shared), client_id);
-    // An I/O error only ends this connection.
-    let _ = Connection::new(stream, client, Pipeline::new(remote), server.budget)
-        .with_closing(server.closing)
+    let mut connection = Connection::new(stream, client, Pipeline::new(remote), server.budget)
+        .with_closing(Arc::clone(&server.closing))
         .with_read_ahead(server.pipeline_budget)
         .with_socket(socket)
         .with_scheduler(server.scheduler)
-        .with_argument_limit(server.argument_bytes_max)
-        .serve()
-        .await;
+        .with_argument_limit(server.argument_bytes_max);
+    let delivery = server.closing.track_delivery(descriptor);
+    // An I/O error only ends this connection.
+    let _ = connection.serve().await;
+    delivery.finish().await;
     shared.clients.fetch_sub(1, Ordering::Relaxed);
 }

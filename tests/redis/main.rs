@@ -14,6 +14,7 @@ mod listeners;
 mod memory;
 mod passwords;
 mod scripts;
+mod stop;
 mod wait;
 mod watch;
 

@@ -91,7 +91,8 @@ fn systemd_unit_parses_and_allows_graceful_stop() {
         };
         assert_eq!((replica.id, replica.bootstrap), (2, !first_start.is_empty()));
     }
-    assert!(value("TimeoutStopSec").parse::<u64>().unwrap() > crate::server::signals::STOP_TIMEOUT.as_secs());
+    let stop_time = crate::server::signals::STOP_TIMEOUT + crate::server::signals::DRAIN_TIMEOUT;
+    assert!(value("TimeoutStopSec").parse::<u64>().unwrap() > stop_time.as_secs());
 }
 
 #[test]

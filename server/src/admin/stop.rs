@@ -168,7 +168,8 @@ fn check_and_stop(args: &StopArgs) -> Result<(), AdminError> {
         .map_err(system_error("signal the replica"))?;
     let exits_within =
         |timeout| process.wait_for_exit(timeout).map_err(system_error("wait for the replica to exit"));
-    if costs_quorum && !must_be_safe && !args.force && !exits_within(CHECK_TIMEOUT)? {
+    // The only member of a group waits for nobody but its Redis clients, which must get their replies.
+    if costs_quorum && members > 1 && !must_be_safe && !args.force && !exits_within(CHECK_TIMEOUT)? {
         // The replica waits for its group, but its log is on disk and the operator has been warned.
         process.signal(Signal::INT).map_err(system_error("signal the replica"))?;
     }

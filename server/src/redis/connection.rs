@@ -186,7 +186,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 return self.close(false).await;
             }
             if self.read_ahead.is_exhausted() {
-                drop(busy);
                 return Box::pin(self.refuse_pipeline(Farewell::PipelineTooLong)).await;
             }
             has_partial_request = !self.input.is_empty() || self.excess.is_some();
@@ -356,10 +355,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     async fn write(&mut self) -> io::Result<()> {
         let timeout = if self.pipeline.holds_budget() { PROGRESS_TIMEOUT } else { WRITE_TIMEOUT };
         let mut overall_deadline = None;
-        let mut deadline_after = |timeout| {
-            (Instant::now() + timeout)
-                .min(*overall_deadline.get_or_insert_with(|| Instant::now() + WRITE_TIMEOUT))
-        };
         let (mut written, mut is_flushed) = (0, false);
         while !is_flushed && !self.read_ahead.is_exhausted() {
             // Finish with a flush, because TLS may have buffered the last bytes.
@@ -369,9 +364,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 &self.output[written..],
                 self.client.is_authenticated(),
             );
-            written +=
-                with_deadline(|| deadline_after(if is_flushed { WRITE_TIMEOUT } else { timeout }), write)
-                    .await?;
+            let deadline = || {
+                (Instant::now() + if is_flushed { WRITE_TIMEOUT } else { timeout })
+                    .min(*overall_deadline.get_or_insert_with(|| Instant::now() + WRITE_TIMEOUT))
+            };
+            match with_deadline(deadline, write).await {
+                // A shutdown has its own time limit, and starts no further request that would need the budget.
+                Err(error) if error.kind() == io::ErrorKind::TimedOut && self.closing.is_shutting_down() => {
+                    (is_flushed, overall_deadline) = (false, None);
+                }
+                bytes => written += bytes?,
+            }
         }
         self.output.drain(..written);
         if self.output.len() > STUCK_OUTPUT_BYTES_MAX {

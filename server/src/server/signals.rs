@@ -16,9 +16,9 @@ use signal_hook::iterator::Signals;
 /// How long a graceful stop waits until stopping is safe. A service manager's kill timeout must be longer.
 /// The `preStop` hook of the Kubernetes manifests renews this wait every 20 s, with SIGURG and SIGTERM.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long Redis clients have to get their last responses. That is enough to give up a stalled request and to refuse the
-/// rest of its pipeline.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long Redis clients have to get their last responses. That is enough for a script to reach its own limit of 5 s,
+/// and to refuse the rest of its pipeline. A service manager's kill timeout must cover this time too.
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The signal that cancels a graceful stop. Earlier releases ignore it. SIGCONT is unsuitable, because
 /// service managers send it with every SIGTERM.
 const CANCEL: i32 = SIGURG;
@@ -78,7 +78,15 @@ pub(super) fn handle(
                     Some(_) => return,
                     None => {
                         let started = Instant::now();
-                        while !drain() && started.elapsed() < DRAIN_TIMEOUT {
+                        while !drain() {
+                            if started.elapsed() >= DRAIN_TIMEOUT {
+                                tracing::warn!(
+                                    "stopping although a Redis client has not read its replies within {} s: the requests \
+                                     for which it gets none may have been applied",
+                                    DRAIN_TIMEOUT.as_secs()
+                                );
+                                break;
+                            }
                             if interruption(&mut signals, admin).is_some_and(|signal| signal != CANCEL) {
                                 return;
                             }

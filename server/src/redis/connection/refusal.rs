@@ -59,7 +59,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 continue;
             }
             let is_between_requests = self.input.is_empty() && self.excess.is_none();
-            let is_overdue = farewell == Farewell::Closing && started.elapsed() >= CLOSING_TIME_MAX;
+            let is_closing = farewell == Farewell::Closing || self.closing.is_shutting_down();
+            let is_overdue = is_closing && started.elapsed() >= CLOSING_TIME_MAX;
             if is_overdue && is_between_requests && !self.pipeline.client().has_unread_input() {
                 break;
             }
