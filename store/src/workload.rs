@@ -181,6 +181,8 @@ pub fn run(socket: UdpSocket, group: &Group, load: Load, control: &Control) -> R
 
 struct Client {
     session: Session,
+    /// The key in `by_id`.
+    id: u64,
     model: Model,
     /// When the request in flight arrived.
     arrived: Instant,
@@ -222,6 +224,7 @@ impl<'a> Run<'a> {
             by_id.insert(id, index);
             clients.push(Client {
                 session: Session::with_id(id, leader),
+                id,
                 model: control.model(id, &load),
                 arrived: start,
             });
@@ -398,16 +401,19 @@ impl<'a> Run<'a> {
 
     /// Resends a request. Its session may have a new ID.
     fn retry(&mut self, index: usize) {
-        self.outcome.retries += 1;
         self.outbox.push(index);
-        if self.by_id.get(&self.clients[index].session.id()) != Some(&index) {
+        // The request in a new session is no retry. The first sessions start over once they have learned their numbers.
+        if self.clients[index].id == self.clients[index].session.id() {
+            self.outcome.retries += 1;
+        } else {
             self.update_id(index);
         }
     }
 
     fn update_id(&mut self, index: usize) {
-        self.by_id.retain(|_, other| *other != index);
-        self.by_id.insert(self.clients[index].session.id(), index);
+        let client = &mut self.clients[index];
+        self.by_id.remove(&std::mem::replace(&mut client.id, client.session.id()));
+        self.by_id.insert(client.id, index);
     }
 
     fn on_idle(&mut self, index: usize, now: Instant) {

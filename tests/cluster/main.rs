@@ -36,6 +36,7 @@ mod operating;
 mod program;
 mod reload;
 mod rolling_restart;
+mod sessions;
 mod smoke;
 mod soak;
 mod stop;

@@ -191,7 +191,7 @@ fn removed_member_gets_no_traffic(backend: BackendChoice) {
 
     let (config, netns) = (operator.config.to_str().unwrap(), operator.netns.to_str().unwrap());
     let status = run(&["client", "--config", config, "--netns", netns, "status"]);
-    assert!(stdout(&status).ends_with(": removed\n") && stdout(&status).contains("protocol version 4"));
+    assert!(stdout(&status).ends_with(": removed\n") && stdout(&status).contains("protocol version 5"));
     assert!(stderr(&status).starts_with("3 of 3, serving"), "{}", stderr(&status));
 }
 

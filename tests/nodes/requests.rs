@@ -202,3 +202,31 @@ fn bytes_encode_shorter_than_a_vector_and_decode_its_encoding() {
     assert_eq!(unpack::<Bytes>(&mut &as_vector[..]).unwrap(), vector);
     assert_eq!(unpack::<Vec<u8>>(&mut &as_bytes[..]).unwrap(), vector);
 }
+
+/// The first writes of a client ask the leader for their numbers, and are then sent again.
+#[test]
+fn nodes_and_clients_stamp_their_sessions() {
+    let group = Group::loopback(3).unwrap();
+    let nodes = start::<Register>(&group);
+    let connect = || Client::<Register>::connect(&group).unwrap();
+    let client = connect();
+    for session in nodes.iter().map(Node::session).chain([client.session()]) {
+        let ticket = serde_json::to_value(session.wait().unwrap()).unwrap();
+        assert_eq!(ticket["number"].as_u64().unwrap() >> 60, 2, "{ticket}");
+    }
+
+    let (client, large) = (connect(), "x".repeat(100_000));
+    assert_eq!(client.write(large.clone()).wait().unwrap(), "");
+    assert!(client.read(()).wait().unwrap() == large);
+    assert!(
+        matches!(client.write("0".into()).wait(), Err(WriteError::Applied(_))),
+        "the response is too long"
+    );
+
+    let client = connect();
+    let writer = client.writer();
+    let sent: Vec<_> = (1..=100).map(|number| writer.send(number.to_string()).wait().unwrap()).collect();
+    for (previous, call) in sent.into_iter().enumerate() {
+        assert_eq!(call.wait().unwrap(), previous.to_string());
+    }
+}

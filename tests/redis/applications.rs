@@ -257,9 +257,9 @@ fn scripts_work_after_restart_with_one_replica_down() {
 }
 
 fn await_latest_version(cluster: &Cluster) {
-    wait_for("protocol version 4", || {
+    wait_for("protocol version 5", || {
         let status = common::run(&["client", "--config", cluster.config_path().to_str().unwrap(), "status"]);
-        (common::stdout(&status).matches("protocol version 4").count() == 3).then_some(())
+        (common::stdout(&status).matches("protocol version 5").count() == 3).then_some(())
     });
 }
 

@@ -23,6 +23,7 @@ use super::waiting::WaitQueue;
 use super::{Reason, WriteError};
 use crate::util::lock;
 use crate::wire::message::{ClientReply, Conditions, Packet, ReplyStatus, TAG_FRAGMENT_ACK};
+use crate::wire::stamp;
 use crate::wire::sync::{SyncRequest, TimelineTag};
 
 const QUEUED_TOO_LONG: &str = "it was queued behind other requests and never sent";
@@ -77,6 +78,8 @@ pub(crate) struct Calls {
     /// The cluster that has acknowledged the recent writes, or 0 if it is unknown.
     pub cluster_id: u64,
     pub has_written: bool,
+    /// Set if a write may still be asking for its number (W6).
+    has_asked: bool,
 }
 
 impl Calls {
@@ -101,6 +104,7 @@ impl Calls {
             cluster_changes: ClusterChanges::default(),
             cluster_id: 0,
             has_written: false,
+            has_asked: false,
         }
     }
 
@@ -162,6 +166,7 @@ impl Calls {
             }
             return self.completed.push((call, Err(WriteError::NotApplied(reason))));
         }
+        self.stop_asking(now);
         let index = self.free.pop().unwrap_or_else(|| {
             let mut session = Session::new(self.target).with_discovery();
             if let Some(first) = self.slots.first() {
@@ -185,8 +190,13 @@ impl Calls {
             (self.slots[tail].successor, self.slots[index].predecessor) = (Some(index), Some(tail));
         }
         let slot = &mut self.slots[index];
-        if let Mode::Ticket(ticket) = call.mode {
-            slot.session = Session::of_ticket(ticket).with_discovery().with_response_times_of(&slot.session);
+        let own_session = match call.mode {
+            Mode::OpenSession => Some(Session::new(self.target)),
+            Mode::Ticket(ticket) => Some(Session::of_ticket(ticket)),
+            _ => None,
+        };
+        if let Some(session) = own_session {
+            slot.session = session.with_discovery().with_response_times_of(&slot.session);
         }
         let headroom = if is_ordered { Conditions::BYTES } else { 0 };
         slot.session.configure(queued, headroom, self.in_process);
@@ -202,7 +212,23 @@ impl Calls {
             slot.session.begin_as(&self.group, call.kind, &call.bytes, now);
         }
         (slot.call, slot.refusal) = (Some(call), None);
+        self.has_asked |= slot.session.is_asking();
         self.send(index);
+    }
+
+    /// Resends the writes that ask for their numbers, as soon as one answer is known. All get their new session IDs
+    /// before any is sent, because an ordered write names that of its predecessor.
+    fn stop_asking(&mut self, now: Instant) {
+        if self.has_asked && self.group.first_request.get().is_some() {
+            self.has_asked = false;
+            let is_asking = |slot: &Slot| slot.call.is_some() && slot.session.is_asking();
+            let asking: Vec<_> =
+                (0..self.slots.len()).filter(|index| is_asking(&self.slots[*index])).collect();
+            for &index in &asking {
+                self.slots[index].session.stop_asking(&self.group, now);
+            }
+            asking.into_iter().for_each(|index| self.send(index));
+        }
     }
 
     /// Returns the reason why a call must not be sent, if any.
@@ -279,6 +305,11 @@ impl Calls {
                     let last_op = &mut lock(sequence).last_op;
                     // The reply to an ordered write carries the op number in its `view` field.
                     *last_op = reply.view.0.max(*last_op);
+                    if let Some(first) =
+                        stamp::first_after(*last_op).filter(|_| stamp::time_of(reply.request) > 0)
+                    {
+                        self.group.first_request.advance(first);
+                    }
                 }
                 // Unlike other rejections, this one also holds for all retransmissions of the write.
                 (Mode::Ordered(..), ReplyStatus::BadRequest) if reply.result == ClientReply::FENCED => {
@@ -296,7 +327,10 @@ impl Calls {
             }
         }
         match session.on_packet(&self.group, packet, now) {
-            Step::Send => self.send(index),
+            Step::Send => {
+                self.stop_asking(now);
+                self.send(index);
+            }
             Step::Wait(at) => self.schedule_timer(at),
             Step::Done => {
                 self.target = session.target();
@@ -431,6 +465,11 @@ impl Calls {
                 false
             }
             // The session belongs to the ticket's holder.
+            Mode::OpenSession => {
+                let ticket = rmp_serde::to_vec(&slot.session.next_ticket()).expect("a ticket is two numbers");
+                result = result.map(|_| ticket);
+                true
+            }
             Mode::Ticket(_) => true,
             Mode::Ordered(sequence, _) => {
                 let mut sequence = lock(sequence);
@@ -529,6 +568,7 @@ mod tests {
             (Calls::new(Group::new(&crate::config::Group::loopback(3).unwrap()), 0, 2), Instant::now());
         let mut consumer = Consumer::new(2).unwrap();
         calls.in_process = Some(0);
+        calls.group.first_request.advance(stamp::UNSTAMPED);
         let writer = crate::Writer::raw(&consumer.queue);
         let sent = [1, 2].map(|n| writer.send(vec![n]).wait().unwrap());
         consumer.take().0.for_each(|request| calls.submit(request, now));
@@ -562,6 +602,7 @@ mod tests {
     #[test]
     fn reused_ticket_receives_response() {
         let group = Group::new(&crate::config::Group::loopback(3).unwrap());
+        group.first_request.advance(stamp::UNSTAMPED);
         let (mut calls, now) = (Calls::new(group, 0, 10), Instant::now());
         let mut consumer = Consumer::new(10).unwrap();
         let ticket = Ticket { session: 7, number: 1 };

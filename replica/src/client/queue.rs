@@ -40,6 +40,8 @@ pub(crate) type SharedSequence = Arc<Mutex<Sequence>>;
 #[derive(Debug)]
 pub(crate) enum Mode {
     Independent,
+    /// The first write of a session for tickets. Its result is the session's next ticket, in MessagePack.
+    OpenSession,
     Ticket(Ticket),
     /// The next write of a sequence. If a view is given, the write is accepted only in that view.
     Ordered(SharedSequence, Option<View>),

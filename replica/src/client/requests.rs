@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::queue::Queue;
+use super::queue::{Mode, Queue};
 use super::{Call, Reason, Ticket, WriteError};
 use crate::app::api::{self, Api};
 use crate::core::large::RESULT_BYTES_MAX;
@@ -37,10 +37,12 @@ pub(super) fn encode<A: Api>(command: &A::Command) -> Result<Vec<u8>, WriteError
 
 /// Registers a session in the client table, with a write that changes nothing.
 pub(crate) fn session(queue: &Arc<Queue>, no_op: Vec<u8>) -> Call<Ticket, WriteError> {
-    let (queue, ticket) = (queue.clone(), Ticket { session: super::session::random_id(), number: 1 });
-    Call::new(
-        async move { queue.submit(RequestKind::Write, no_op, Some(ticket)).await.map(|_| ticket.next()) },
-    )
+    let queue = queue.clone();
+    Call::new(async move {
+        let ticket =
+            queue.response(queue.enqueue(RequestKind::Write, no_op, Mode::OpenSession, None)?).await?;
+        Ok(rmp_serde::from_slice(&ticket).expect("the pool has encoded a ticket"))
+    })
 }
 
 /// Encodes a query for `read`, and decodes the response.

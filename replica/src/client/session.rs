@@ -6,6 +6,9 @@
 //! outcome is unknown. The session then takes a new ID ([`Session::renew`]), so that a delayed copy never
 //! matches a reused number.
 //!
+//! The number of a session's first write carries a stamp from the group, by which the leader recognises a late copy
+//! even after it has evicted the session (W6).
+//!
 //! Reads have no effect, so they may be executed any number of times. They are numbered separately from writes.
 
 mod addresses;
@@ -14,6 +17,7 @@ mod credential;
 mod discovery;
 mod download;
 mod error;
+mod first_request;
 mod flow;
 mod group;
 mod numbering;
@@ -247,7 +251,7 @@ impl<C> Session<C> {
     /// # Panics
     /// Panics if a request is in flight, or if the command fails [`Group::check`].
     pub fn begin_as(&mut self, group: &Group, kind: RequestKind, command: &[u8], now: Instant) {
-        self.numbering.advance(kind);
+        self.numbering.advance(kind, group.first_request.get());
         self.start(group, command, now);
     }
 
@@ -317,6 +321,23 @@ impl<C> Session<C> {
         self.timer.reset_backoff();
         self.resend(group, now);
         true
+    }
+
+    /// Returns whether the current write has yet to learn its number from the group.
+    pub(super) fn is_asking(&self) -> bool {
+        self.is_busy && self.numbering.is_asking()
+    }
+
+    /// Resends a write that [asks](Self::is_asking) for its number, once the client knows it. Send [`Self::packets`] next.
+    pub(super) fn stop_asking(&mut self, group: &Group, now: Instant) -> Step {
+        self.transfer.pause_upload();
+        self.timer.reset_backoff();
+        self.resend_in_new_session(group, now)
+    }
+
+    /// Returns the ticket for the write that follows the latest one.
+    pub(super) fn next_ticket(&self) -> Ticket {
+        Ticket { session: self.id(), number: self.request() }.next()
     }
 
     /// Abandons the current request and takes a new session ID. This is required when a write's outcome is unknown.
@@ -392,11 +413,11 @@ impl<C> Session<C> {
         Step::Send
     }
 
-    /// Resends a write under a new ID after the session was evicted. The caller must ensure that no earlier
+    /// Resends a write under a new ID after the leader has refused its session. The caller must ensure that no earlier
     /// transmission can still be applied.
     fn resend_in_new_session(&mut self, group: &Group, now: Instant) -> Step {
         self.numbering.restart(random_id());
-        self.numbering.advance(RequestKind::Write);
+        self.numbering.advance(RequestKind::Write, group.first_request.get());
         self.transfer.renumber(group, self.numbering.current());
         self.attempts.restart();
         self.resend(group, now)

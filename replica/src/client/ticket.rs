@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::wire::message::READ;
+use crate::wire::stamp;
 
 /// An idempotency token for one write. A retry with the same ticket, even after the caller restarts, returns
 /// the original response without applying the command again.
@@ -50,6 +51,6 @@ impl Ticket {
     /// Returns the ticket for the next write. Use it only after this write has completed.
     #[must_use]
     pub fn next(self) -> Self {
-        Self { number: self.number + 1, ..self }
+        Self { number: stamp::next(self.number), ..self }
     }
 }

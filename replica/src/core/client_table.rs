@@ -6,7 +6,10 @@
 //!
 //! At `capacity`, the session with the oldest commit is evicted. This depends only on op order, so all
 //! replicas evict the same session. Later requests of an evicted session are rejected ([`Lookup::Unknown`]),
-//! because they may already have been executed. A retry of request 1 looks like a new session, so it is
+//! because they may already have been executed. A copy of its first write is rejected too, because its
+//! [stamp] is not above the table's *horizon*: the latest logical time of any evicted entry (W6).
+//!
+//! Without a stamp, a copy of the first write looks like a new session, so it is
 //! rejected only while the leader remembers the evicted ID. That lasts for at least 7 times `capacity`
 //! further evictions, or until the leader loads a later snapshot.
 //!
@@ -23,6 +26,7 @@ use crate::machine::RESPONSE_BYTES_MAX;
 use crate::machine::no_response::TOO_LONG;
 use crate::wire::cancellation::Cancellation;
 use crate::wire::message::READ;
+use crate::wire::stamp;
 use evicted::Evicted;
 use std::collections::HashMap;
 use stored_result::StoredResult;
@@ -66,6 +70,10 @@ pub(crate) struct ClientTable {
     slots: HashMap<u64, u32, ahash::RandomState>,
     sessions: Vec<Session>,
     evicted: Evicted,
+    /// The latest logical time of any evicted entry. It stays 0 below protocol version 5, where no write has a stamp.
+    horizon: u64,
+    /// The latest logical time of any entry, evicted or not.
+    latest: u64,
     /// Whether any write was ever cancelled. While false, writes skip the cancellation lookup.
     has_cancellations: bool,
     capacity: usize,
@@ -86,6 +94,8 @@ impl ClientTable {
             slots: HashMap::default(),
             sessions: Vec::new(),
             evicted: Evicted::default(),
+            horizon: 0,
+            latest: 0,
             has_cancellations: false,
             capacity,
             oldest: NIL,
@@ -110,6 +120,21 @@ impl ClientTable {
     /// Whether this replica remembers evicting the session.
     pub(super) fn was_evicted(&self, client: u64) -> bool {
         self.evicted.contains(client) || self.evicted.contains(!client)
+    }
+
+    /// Whether a write with this number may have been applied or cancelled in a session that was evicted since.
+    pub(super) fn is_behind_horizon(&self, request: u64) -> bool {
+        stamp::time_of(request) <= self.horizon
+    }
+
+    /// Returns a logical time that the horizon cannot pass until all present entries are evicted.
+    pub(super) fn latest_time(&self) -> u64 {
+        self.latest
+    }
+
+    /// Sets the horizon of a table that is loaded from a snapshot.
+    pub(super) fn restore_horizon(&mut self, horizon: u64) {
+        (self.horizon, self.latest) = (horizon, self.latest.max(horizon));
     }
 
     /// Returns the session's last cancellation.
@@ -149,6 +174,7 @@ impl ClientTable {
         execute(&mut self.result);
         let session = &mut self.sessions[slot as usize];
         session.request = request;
+        self.latest = self.latest.max(stamp::time_of(request));
         self.has_cancellations |= request & READ != 0;
         self.long_bytes = self.long_bytes + long_bytes(&self.result) - long_bytes(session.result.as_slice());
         session.result.set(&self.result);
@@ -172,7 +198,7 @@ impl ClientTable {
 
     /// Returns a copy of the sessions for a snapshot.
     pub(crate) fn snapshot(&self) -> Sessions {
-        Sessions { sessions: self.sessions.clone(), oldest: self.oldest }
+        Sessions { sessions: self.sessions.clone(), oldest: self.oldest, horizon: self.horizon }
     }
 
     /// Number of sessions.
@@ -196,6 +222,7 @@ impl ClientTable {
             let slot = self.oldest;
             self.unlink(slot);
             let evicted = std::mem::replace(&mut self.sessions[slot as usize].client, client);
+            self.horizon = self.horizon.max(stamp::time_of(self.sessions[slot as usize].request));
             self.slots.remove(&evicted);
             self.evicted.insert(evicted, self.capacity);
             slot
@@ -235,6 +262,7 @@ impl ClientTable {
 pub(crate) struct Sessions {
     sessions: Vec<Session>,
     oldest: u32,
+    pub horizon: u64,
 }
 
 impl Sessions {
@@ -258,7 +286,7 @@ impl Sessions {
 impl PartialEq for Sessions {
     /// Ignores slot positions.
     fn eq(&self, other: &Self) -> bool {
-        self.iter().eq(other.iter())
+        self.horizon == other.horizon && self.iter().eq(other.iter())
     }
 }
 

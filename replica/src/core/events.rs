@@ -153,7 +153,7 @@ pub enum ReplicaEvent {
         version: u8,
     },
     /// A member runs a release before 0.1.3.
-    #[error("ignoring replica {member}: its release is too old for this one. Upgrade it to 0.1.6 or later")]
+    #[error("ignoring replica {member}: its release is too old for this one. Upgrade it to 0.2.0 or later")]
     UsesOldHandshake {
         /// The member.
         member: ReplicaId,

@@ -53,6 +53,9 @@ pub struct ReplicaMeta {
     /// Whether that is 4 or later. Release 0.1.6 accepts any version, but refuses a data directory that has this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     exact_snapshots: bool,
+    /// Whether it is 5 or later. Release 0.2.0 likewise refuses a data directory only for this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    version_5: bool,
     /// Whether this member started from a backup. The backup then determines the cluster ID (D14).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     restored: bool,
@@ -128,6 +131,7 @@ impl ReplicaMeta {
 
     pub(super) fn set_protocol_version(&mut self, version: Version) {
         (self.protocol_version, self.exact_snapshots) = (Some(version), version >= Version::EXACT_SNAPSHOTS);
+        self.version_5 = version >= Version::FIFTH;
     }
 
     pub(crate) fn is_restored(&self) -> bool {

@@ -349,9 +349,8 @@ impl<M: StateMachine> Service<M> {
         self.clients.cancellation(client)
     }
 
-    /// Whether this replica remembers evicting the session from the client table.
-    pub(super) fn was_evicted(&self, client: u64) -> bool {
-        self.clients.was_evicted(client)
+    pub(super) fn client_table(&self) -> &ClientTable {
+        &self.clients
     }
 
     /// Returns the hashes of the applied history and of the state.

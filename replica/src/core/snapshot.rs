@@ -9,6 +9,7 @@
 //! | image | the serialized state machine, from [`crate::StateMachine::image`] |
 //! | sessions, in eviction order | `client u64, request u64, result_bytes u32, result` |
 //! | incomplete command | `client u64, request u64, next u16, parts u16, bytes u32` and its bytes; zeros if there is none |
+//! | the client table's horizon, with format flag 32 | `u64`, not 0 |
 //! | voters, with format flag 8 | `since u64, voters u32` |
 //! | member addresses, with format flag 16 | [`MemberAddresses`] |
 //!
@@ -67,6 +68,9 @@ const FORMAT_WITH_COUNT: u32 = 2;
 /// Format flags for the optional sections.
 const HAS_VOTERS: u32 = 8;
 const HAS_ADDRESSES: u32 = 16;
+/// Only a group at protocol version 5 has a horizon, so release 0.2.0 can read the snapshots of all others.
+const HAS_HORIZON: u32 = 32;
+const FLAGS: u32 = HAS_VOTERS | HAS_ADDRESSES | HAS_HORIZON;
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
@@ -87,7 +91,7 @@ struct Header {
 
 impl Header {
     fn has_item_count(&self) -> bool {
-        self.format.get() & !(HAS_VOTERS | HAS_ADDRESSES) == FORMAT_WITH_COUNT
+        self.format.get() & !FLAGS == FORMAT_WITH_COUNT
     }
 }
 
@@ -128,7 +132,7 @@ pub enum SnapshotError {
     /// The format is not supported.
     #[error(
         "unsupported snapshot format {0}; this version reads {FORMAT_WITH_COUNT} and {FORMAT_WITH_LENGTH}, optionally with \
-         the flags {HAS_VOTERS} and {HAS_ADDRESSES}"
+         the flags {HAS_VOTERS}, {HAS_ADDRESSES} and {HAS_HORIZON}"
     )]
     Version(u32),
     /// The data ends within the named section.
@@ -269,6 +273,7 @@ impl Snapshot {
         Header {
             magic: MAGIC,
             format: (if self.image.counted.is_some() { FORMAT_WITH_COUNT } else { FORMAT_WITH_LENGTH }
+                + if self.sessions.horizon == 0 { 0 } else { HAS_HORIZON }
                 + if self.voters.is_some() { HAS_VOTERS } else { 0 }
                 + if self.addresses.is_empty() { 0 } else { HAS_ADDRESSES })
             .into(),
@@ -297,6 +302,7 @@ impl Snapshot {
         self.sessions.iter().map(session_bytes).sum::<usize>()
             + size_of::<PartialHeader>()
             + self.partial.command.len()
+            + if self.sessions.horizon == 0 { 0 } else { size_of::<U64>() }
             + self.voters.map_or(0, |_| size_of::<VotersRecord>())
             + self.addresses.bytes().len()
     }
@@ -321,6 +327,9 @@ impl Snapshot {
         };
         out.write_all(header.as_bytes())?;
         out.write_all(&self.partial.command)?;
+        if self.sessions.horizon != 0 {
+            out.write_all(&self.sessions.horizon.to_le_bytes())?;
+        }
         if let Some(voters) = self.voters {
             let (since, voters) = (voters.since.0.into(), voters.voters().mask().into());
             out.write_all(VotersRecord { since, voters }.as_bytes())?;

@@ -1,4 +1,4 @@
-//! How views, votes and incarnations encode the protocol version and replacements. Stored directories and release 0.1.6 rely on it.
+//! How views, votes and incarnations encode the protocol version and replacements. Stored directories and release 0.2.0 rely on it.
 
 use electrode::MEMBERS_MAX;
 use electrode::types::{ReplicaId, View};

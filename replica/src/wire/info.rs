@@ -18,7 +18,7 @@ impl Version {
     /// Release 0.2.0 adds snapshots that keep `Some(None)` (M17). It also reads the application's name in a handshake (M18),
     /// and its store has further commands.
     pub(crate) const EXACT_SNAPSHOTS: Self = Self(4);
-    /// Release 0.3.0 refuses a late copy of a session's first write (W3).
+    /// Release 0.3.0 refuses a late copy of a session's first write (W6).
     pub(crate) const FIFTH: Self = Self(5);
     pub(crate) const LATEST: Self = Self::FIFTH;
 

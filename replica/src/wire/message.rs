@@ -153,13 +153,13 @@ struct StatusHeader {
 
 /// A request to execute a command at most once.
 ///
-/// A session has a random `client` ID, numbers its requests from 1, and sends one at a time. A client that
+/// A session has a random `client` ID, numbers its requests from 1 or from a stamp (W6), and sends one at a time. A client that
 /// gives up on a write cannot know its outcome, and starts a new session.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct ClientRequest<'a> {
     /// The session ID.
     pub client: u64,
-    /// Number within the session, from 1.
+    /// Number within the session.
     pub request: u64,
     /// The transmission's number, from 1. The reply echoes it, so that the client knows which attempts were refused.
     pub attempt: u16,
@@ -214,6 +214,7 @@ pub enum ReplyStatus {
     /// Rejected, for example because the command is malformed or too long.
     BadRequest = 3,
     /// Not executed now, but the session is not in the client table, so an earlier attempt may have been. Start a new session.
+    /// From protocol version 5 on, the number (u64) of that session's first write follows.
     SessionUnknown = 4,
     /// Executed, with a result that does not fit a datagram. Its length (u32) and checksum (u64) follow. The
     /// leader keeps it for a while, and the client requests its fragments with [`FragmentAck`].
@@ -245,7 +246,8 @@ pub struct ClientReply<'a> {
     /// Leader of `view`: where to send the next request.
     pub leader: ReplicaId,
     /// The responder's view. In an `Ok` or `Large` reply to a conditional write, this field holds the
-    /// responder's commit number instead.
+    /// responder's commit number instead. From protocol version 5 on, such a reply to any other write holds a number for
+    /// the first write of a new session (W6).
     pub view: View,
     /// The session ID.
     pub client: u64,

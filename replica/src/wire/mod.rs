@@ -19,5 +19,6 @@ mod pinned;
 pub(crate) mod progress;
 #[allow(missing_docs, reason = "it is public only through `internal`")]
 pub(crate) mod recovery;
+pub(crate) mod stamp;
 pub(crate) mod sync;
 pub(crate) mod voters;

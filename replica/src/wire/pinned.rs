@@ -1,4 +1,4 @@
-//! Pins the bytes of every message, which members and clients of release 0.1.6 must be able to read.
+//! Pins the bytes of every message, which members and clients of release 0.2.0 must be able to read.
 //!
 //! bincode encodes fields and variants by position, so reordering or deleting one changes the format unnoticed.
 
@@ -223,7 +223,7 @@ fn payloads() -> Vec<Vec<u8>> {
 
 /// Each line of `pinned.txt` is a payload's length, and its bytes in hexadecimal without the padding.
 #[test]
-fn bytes_are_those_of_release_0_1_6() {
+fn bytes_are_those_of_release_0_2_0() {
     let describe = |payload: &Vec<u8>| {
         let end = payload.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         payload[..end].iter().fold(format!("{} ", payload.len()), |line, byte| format!("{line}{byte:02x}"))

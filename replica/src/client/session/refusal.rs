@@ -26,6 +26,17 @@ impl<C> Session<C> {
         self.attempts.is_evicted |= is_evicted && !self.numbering.is_read();
 
         let is_confirmed = reply.result == Cancellation::CONFIRMED;
+        if is_evicted && !is_confirmed {
+            group.first_request.on_session_unknown(reply.result);
+        }
+        // No leader admits a write that asks for its number, so there is nothing to cancel.
+        if self.is_asking() {
+            if is_evicted {
+                return self.stop_asking(group, now);
+            }
+            self.renew();
+            return Step::Failed(refusal);
+        }
         if (is_confirmed || reply.attempt == Cancellation::ATTEMPT)
             && let Some(first_refusal) = self.transfer.stop_cancelling()
         {

@@ -8,6 +8,7 @@ use super::upload::Progress;
 use super::{Group, RequestError, Session, Step};
 use crate::core::large::RESULT_BYTES_MAX;
 use crate::wire::message::{ClientReply, Fragment, FragmentAck, Packet, ReplyStatus, Sack};
+use crate::wire::stamp;
 use crate::wire::sync::TimelineTag;
 
 impl<C> Session<C> {
@@ -53,6 +54,9 @@ impl<C> Session<C> {
         }
         if matches!(reply.status, ReplyStatus::Ok | ReplyStatus::Large) && !self.numbering.is_read() {
             self.applied_in = Some(TimelineTag::of_reply(reply));
+            if stamp::is_first(reply.view.0) {
+                group.first_request.advance(reply.view.0);
+            }
         }
         match reply.status {
             ReplyStatus::Ok => {

@@ -18,7 +18,9 @@ fn group() -> Group {
     let mut config = crate::Group::new(9, members);
     config.timeouts.client_retry_ms = RETRY.as_millis() as u64;
     config.timeouts.request_timeout_ms = TIMEOUT.as_millis() as u64;
-    Group::new(&config)
+    let group = Group::new(&config);
+    group.first_request.advance(crate::wire::stamp::UNSTAMPED);
+    group
 }
 
 fn attempt(datagram: &[u8]) -> u16 {

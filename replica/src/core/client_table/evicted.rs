@@ -1,6 +1,6 @@
 //! IDs of sessions that were evicted from the client table.
 //!
-//! A retry of an evicted session's first write looks like the first write of a new session. The leader uses these IDs to tell
+//! Without a stamp, a retry of an evicted session's first write looks like the first write of a new session. The leader uses these IDs to tell
 //! the two apart. They decide only which requests enter the log, never how an op is applied, so they are not part of the
 //! replicated state or of a snapshot.
 

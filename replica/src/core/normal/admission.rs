@@ -6,7 +6,9 @@ use crate::core::plant::PlantedBug;
 use crate::core::sessions::{Caller, Dedup, EarlyWrite};
 use crate::core::{Replica, Warning};
 use crate::machine::StateMachine;
+use crate::wire::info::Version;
 use crate::wire::message::{ClientReply, Conditions, ReplyStatus};
+use crate::wire::stamp;
 
 /// Statistics of the state size limit. The leader rejects writes that could make the state larger than a
 /// voter can hold. Rejected writes are never logged, so replicas stay identical even if their limits differ.
@@ -165,12 +167,32 @@ impl<M: StateMachine> Replica<M> {
             Dedup::Duplicate => {}
             // The session's first write may be among the unapplied ops from earlier views.
             Dedup::UnknownSession if self.has_unapplied_inherited_ops() => self.reply_try_again(caller),
-            Dedup::UnknownSession => {
-                self.ctx.counters.requests_session_unknown += 1;
-                caller.reply(&mut self.ctx, &self.state, ReplyStatus::SessionUnknown, &[]);
-            }
+            Dedup::UnknownSession => self.reply_session_unknown(caller),
         }
         false
+    }
+
+    /// Refuses a write, and tells its client how to number a new session (W6).
+    fn reply_session_unknown(&mut self, mut caller: Caller) {
+        self.ctx.counters.requests_session_unknown += 1;
+        // If the session was in the table, another copy of its first write has been applied or cancelled. The refusal
+        // then names no attempt, so that the client cannot conclude that all copies were refused.
+        let is_first = caller.request == stamp::UNSTAMPED || stamp::is_first(caller.request);
+        if is_first && self.executor.idle_service().client_table().was_evicted(caller.client) {
+            caller.attempt = 0;
+        }
+        let first = self.first_request().to_le_bytes();
+        let body = if self.state.version() >= Version::FIFTH { &first[..] } else { &[] };
+        caller.reply(&mut self.ctx, &self.state, ReplyStatus::SessionUnknown, body);
+    }
+
+    /// Returns the number for the first write of a new session. Its stamp stays valid until the client table has evicted
+    /// a write that is not in this replica's log yet.
+    pub(crate) fn first_request(&self) -> u64 {
+        let latest = self.executor.service().map_or(0, |service| service.client_table().latest_time());
+        stamp::first_after(latest.max(self.state.log().last_op().0))
+            .filter(|_| self.state.version() >= Version::FIFTH)
+            .unwrap_or(stamp::UNSTAMPED)
     }
 
     /// Returns whether the state and the volumes have room for the write. If not, sends the client a rejection.

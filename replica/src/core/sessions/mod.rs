@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use electrode::types::View;
 
-use super::client_table::Lookup;
+use super::client_table::{ClientTable, Lookup};
 use super::context::Context;
 use super::in_flight::{InFlight, InFlightLookup};
 use super::large::Resume;
@@ -21,7 +21,9 @@ use super::plant::PlantedBug;
 use super::service::Service;
 use super::state::State;
 use crate::machine::{RESPONSE_BYTES_MAX, StateMachine};
+use crate::wire::info::Version;
 use crate::wire::message::{ClientReply, ReplyStatus};
+use crate::wire::stamp;
 use crate::wire::sync::TimelineTag;
 pub(crate) use caller::{Caller, empty_if_oversized};
 use cancellations::Cancellations;
@@ -106,7 +108,9 @@ impl Sessions {
             _ => lookup,
         };
         match lookup {
-            Lookup::Unknown if request != 1 || service.was_evicted(client) => return Dedup::UnknownSession,
+            Lookup::Unknown if !opens_session(ctx, state, service.client_table(), caller) => {
+                return Dedup::UnknownSession;
+            }
             Lookup::New | Lookup::Unknown => return Dedup::New,
             Lookup::Stale => {
                 ctx.counters.requests_stale += 1;
@@ -184,10 +188,23 @@ impl Sessions {
             caller.response(state, ReplyStatus::Large, &description)
         };
         reply.attempt = TimelineTag::new(&state.meta().timeline).0;
-        // The reply to a conditional write carries the applied op number in its view field.
+        // No client needs the view here. The field carries the applied op number instead, from which a client stamps
+        // its next session (W6). Only a conditional write needs it before protocol version 5.
         if is_conditional {
             reply.view = View(state.applied().0);
+        } else if state.version() >= Version::FIFTH {
+            reply.view = stamp::first_after(state.applied().0).map_or(reply.view, View);
         }
         caller.send(ctx, &reply);
     }
+}
+
+/// Returns whether a write whose session is not in `table` starts a new one (W6).
+fn opens_session(ctx: &Context, state: &State, table: &ClientTable, caller: Caller) -> bool {
+    if caller.request == stamp::UNSTAMPED {
+        return !table.was_evicted(caller.client);
+    }
+    stamp::is_first(caller.request)
+        && state.version() >= Version::FIFTH
+        && (!table.is_behind_horizon(caller.request) || ctx.planted(PlantedBug::LateFirstWriteAdmitted))
 }

@@ -7,8 +7,8 @@ use zerocopy::{FromBytes, IntoBytes};
 
 use super::restore::restore_machine;
 use super::{
-    CHECKSUM_START, Checksum, FORMAT_WITH_COUNT, FORMAT_WITH_LENGTH, HAS_ADDRESSES, HAS_VOTERS, Header,
-    MAGIC, PartialHeader, Restored, SessionHeader, SnapshotError, VotersRecord,
+    CHECKSUM_START, Checksum, FLAGS, FORMAT_WITH_COUNT, FORMAT_WITH_LENGTH, HAS_ADDRESSES, HAS_HORIZON,
+    HAS_VOTERS, Header, MAGIC, PartialHeader, Restored, SessionHeader, SnapshotError, VotersRecord,
 };
 use crate::core::client_table::ClientTable;
 use crate::core::large::{COMMAND_BYTES_MAX, Partial};
@@ -29,7 +29,7 @@ pub(crate) fn decode<M: StateMachine>(
         chunks.next().filter(|chunk| chunk.as_ref().starts_with(&MAGIC)).ok_or(SnapshotError::Magic)?;
     let header: Header = read_struct("header", &mut chunk.as_ref().take(total_bytes))?;
     let format = header.format.get();
-    let layout = format & !(HAS_VOTERS | HAS_ADDRESSES);
+    let layout = format & !FLAGS;
     if !(layout == FORMAT_WITH_LENGTH || layout == FORMAT_WITH_COUNT && header.image_version.get() == 0) {
         return Err(SnapshotError::Version(format));
     }
@@ -117,6 +117,12 @@ fn decode_body<M: StateMachine>(
     let is_incomplete = partial.next_fragment > 0 && partial.next_fragment < partial.fragment_count;
     if !is_incomplete && partial != Partial::default() {
         return Err(SnapshotError::Inconsistent("invalid fragmented command"));
+    }
+    if header.format.get() & HAS_HORIZON != 0 {
+        match u64::from_le_bytes(read_struct("horizon", rest)?) {
+            0 => return Err(SnapshotError::Inconsistent("invalid horizon")),
+            horizon => clients.restore_horizon(horizon),
+        }
     }
     let voters = if header.format.get() & HAS_VOTERS != 0 {
         let record: VotersRecord = read_struct("voters", rest)?;

@@ -20,6 +20,7 @@ struct RejectedWrite {
 impl RejectedWrite {
     fn new() -> Self {
         let group = Group::new(&crate::Group::new(1, (1..=3).map(address).collect()));
+        group.first_request.advance(crate::wire::stamp::UNSTAMPED);
         let mut this = Self { network: Network::new(3, 0), group, session: Session::with_id(7, 0) };
         this.network.run(1000);
         this.network.leader().set_state_bytes_max(1);

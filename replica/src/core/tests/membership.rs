@@ -354,6 +354,7 @@ fn client_retries_immediately_after_first_change() {
     use crate::client::session::{Group, Session, Step};
     let (group, now) =
         (Group::new(&crate::Group::new(1, (1..=3).map(address).collect())), std::time::Instant::now());
+    group.first_request.advance(crate::wire::stamp::UNSTAMPED);
     let mut session: Session<Store> = Session::with_id(7, 0);
     session.begin_as(&group, crate::RequestKind::Write, &set("v"), now);
 

@@ -29,6 +29,7 @@ mod hostile;
 mod identity;
 mod jobs;
 mod large;
+mod late_copies;
 mod leader;
 mod leader_reads;
 mod leadership_transfer;

@@ -6,7 +6,7 @@ use crate::wire::info::Version;
 pub(crate) struct Network {
     pub replicas: Vec<Replica>,
     pub down: ReplicaSet,
-    /// These members appear to run release 0.1.6, which supports protocol version 3.
+    /// These members appear to run release 0.2.0, which supports protocol version 4.
     pub previous: ReplicaSet,
     /// Whether the members' state machines keep up. Otherwise the test runs their jobs.
     pub runs_jobs: bool,
@@ -17,8 +17,12 @@ pub(crate) struct Network {
 
 impl Network {
     pub(crate) fn new(voters: usize, learners: usize) -> Self {
-        let config = |me| ReplicaConfig { learners, durable: true, ..config(me as u8, voters) };
-        let replicas = (0..voters + learners).map(|me| Replica::new(0, config(me)).unwrap()).collect();
+        Self::with_config(voters + learners, |me| ReplicaConfig { learners, ..config(me, voters) })
+    }
+
+    pub(crate) fn with_config(members: usize, config: impl Fn(u8) -> ReplicaConfig) -> Self {
+        let config = |me| ReplicaConfig { durable: true, ..config(me as u8) };
+        let replicas = (0..members).map(|me| Replica::new(0, config(me)).unwrap()).collect();
         let [down, previous] = [ReplicaSet::EMPTY; 2];
         Self { replicas, down, previous, runs_jobs: true, now: 0, history: Vec::new() }
     }
@@ -95,9 +99,9 @@ impl Network {
                 let mut message = message.clone();
                 if self.previous.contains(from) || self.previous.contains(*to) {
                     match &mut message {
-                        PeerMessage::Info(info) => info.supported = Version::REMOVAL,
+                        PeerMessage::Info(info) => info.supported = Version::EXACT_SNAPSHOTS,
                         PeerMessage::Introduction(introduction) => {
-                            introduction.info.supported = Version::REMOVAL
+                            introduction.info.supported = Version::EXACT_SNAPSHOTS
                         }
                         _ => {}
                     }

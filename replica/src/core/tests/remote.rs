@@ -68,6 +68,8 @@ impl Simulation {
         // A single voter, so that replication needs no acks.
         let mut leader = leading_with(ReplicaConfig { payload_bytes_max, window_ops, ..config(0, 1) });
         leader.seed_address_validation(1);
+        let group = Group::new(&cluster);
+        group.first_request.advance(leader.first_request());
         Self {
             link,
             commit_ns: 0,
@@ -75,7 +77,7 @@ impl Simulation {
             queued_bytes_max: 0,
             is_old_release: false,
             replicas: [leader, follower(1, 3), follower(2, 3)],
-            group: Group::new(&cluster),
+            group,
             sessions: (1..=sessions).map(|client| Session::with_id(client, 0)).collect(),
             started_at: Instant::now(),
             now: 0,

@@ -64,7 +64,7 @@ impl Network {
 
 #[test]
 fn gated_writes_are_accepted_with_member_down() {
-    for (mut network, version) in [(started(0), 4), (at_version_1(), 2)] {
+    for (mut network, version) in [(started(0), 5), (at_version_1(), 2)] {
         network.down = ids(&[2]);
         (0..2).for_each(|member| network.restart(member));
         network.run(2000);
@@ -81,18 +81,18 @@ fn version_3_write_needs_explicit_upgrade() {
 }
 
 #[test]
-fn group_that_formed_with_0_1_6_enters_version_4_only_on_request() {
+fn group_that_formed_with_0_2_0_enters_version_5_only_on_request() {
     let mut network = Network { previous: ids(&[2]), ..Network::new(3, 0) };
     network.run(500);
-    assert_eq!((network.write(&set("v")), network.versions()), (ReplyStatus::Ok, vec![3; 3]));
+    assert_eq!((network.write(&set("v")), network.versions()), (ReplyStatus::Ok, vec![4; 3]));
     assert_eq!(network.upgrade(false), ChangeProgress::UnderWay(WaitReason::Release(id(2))));
     network.previous = ReplicaSet::EMPTY;
     for member in 0..3 {
         network.restart(member);
         network.run(2000);
     }
-    assert_eq!((network.write(&set("v")), network.versions()), (ReplyStatus::Ok, vec![3; 3]));
-    assert_eq!((network.upgrade(false), network.versions()), (ChangeProgress::Done, vec![4; 3]));
+    assert_eq!((network.write(&set("v")), network.versions()), (ReplyStatus::Ok, vec![4; 3]));
+    assert_eq!((network.upgrade(false), network.versions()), (ChangeProgress::Done, vec![5; 3]));
 }
 
 #[test]
@@ -103,10 +103,10 @@ fn upgrade_needs_request_and_reaches_a_member_that_missed_it() {
     assert_eq!(network.remove(2), ChangeProgress::Refused(ChangeRejection::OldVersion(2)));
 
     network.down = ids(&[2]);
-    assert_eq!((network.upgrade(false), network.versions()), (ChangeProgress::Done, vec![4, 4, 2, 4]));
+    assert_eq!((network.upgrade(false), network.versions()), (ChangeProgress::Done, vec![5, 5, 2, 5]));
     network.down = ReplicaSet::EMPTY;
     network.run(1000);
-    assert_eq!(network.versions(), [4; 4], "a member that missed the upgrade learns it");
+    assert_eq!(network.versions(), [5; 4], "a member that missed the upgrade learns it");
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn upgraded_group_excludes_older_release() {
     network.restart(2);
     network.run(5000);
     assert_eq!(network.replicas[0].peers[id(2)].incarnation(), Some(incarnation_of(2)));
-    let warning = (id(0), Action::Report(ReplicaEvent::Outdated { member: id(2), version: 4 }));
+    let warning = (id(0), Action::Report(ReplicaEvent::Outdated { member: id(2), version: 5 }));
     assert_eq!(network.history.iter().filter(|event| **event == warning).count(), 1);
 }
 

@@ -51,6 +51,14 @@ impl Addresses {
         self.clients.iter().for_each(|clients| clients.set_path_payload_bytes(bytes));
     }
 
+    /// Spares the clients in this process from asking the leader how to number their sessions (W6).
+    pub(crate) fn publish_first_request(&self, replica: &Replica<impl StateMachine>) {
+        // Outside a view, the replica may not know the group's protocol version.
+        if replica.is_normal() {
+            self.clients.iter().for_each(|clients| clients.first_request.advance(replica.first_request()));
+        }
+    }
+
     fn update(
         &mut self,
         configured: Vec<SocketAddr>,

@@ -13,7 +13,7 @@ pub(crate) struct Outcomes {
     pub valid_since: u64,
     /// The reads that missed such a write.
     pub given_up_reads: u64,
-    /// The client table is so small that a session's first write may be applied twice, as the manual says.
+    /// The client table is so small that a session can be evicted during its own request, which may then be applied twice (W3).
     evicts_sessions: bool,
     /// The index of each write in the state that has applied it last.
     positions: BTreeMap<Write, usize>,

@@ -342,9 +342,13 @@ impl Site {
         }
         self.serving_leaders.push(member);
         let machine = &mut world.nodes[self.seats[member].host];
-        // The reply to an ordered write has no view.
-        if !is_typed {
-            machine.volume.acked = Position { view: reply.view, op: OpNumber(op) }.max(machine.volume.acked);
+        // The reply to an ordered write has no view, and one with a stamp has none either.
+        let view = match crate::wire::stamp::is_first(reply.view.0) {
+            true => machine.replica().filter(|replica| replica.is_leading()).map(|replica| replica.view()),
+            false => Some(reply.view),
+        };
+        if let Some(view) = view.filter(|_| !is_typed) {
+            machine.volume.acked = Position { view, op: OpNumber(op) }.max(machine.volume.acked);
         }
         machine.replica().map_or(Ok(()), |replica| {
             self.oracle.check_leader(member, write & !NEW_FEATURE, Writes::applied_by(replica))
