@@ -37,12 +37,7 @@ def replace(path: Path, old: str, new: str) -> None:
 def main(root: Path) -> None:
     nodes = root / "tests/nodes"
     # The tests find the examples by name, and manifest.toml gives those a prefix.
-    replace(nodes / "example.rs", '"examples/visits"', '"examples/released-visits"')
-    replace(nodes / "tutorial.rs", ".join(example)", '.join(format!("released-{example}"))')
-    # They also expect the layout in which older versions of Cargo stored test programs.
-    profile_directory = 'tests.ancestors().find(|dir| dir.join("examples").is_dir())'
-    replace(nodes / "example.rs", "tests.parent().and_then(|deps| deps.parent())", profile_directory)
-    replace(nodes / "tutorial.rs", "tests.ancestors().nth(2)", profile_directory)
+    replace(nodes / "example.rs", ".join(name)", '.join(format!("released-{name}"))')
     program = re.sub(r"^(#\[cfg.*\n)?mod \w+;\n", "", (nodes / "main.rs").read_text(), flags=re.MULTILINE)
     program += "".join(f"mod {name};\n" for name in KEPT)
     for path in sorted(root.glob("electrode/tests/api/*_example.rs")):

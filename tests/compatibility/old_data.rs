@@ -131,7 +131,8 @@ fn send_first_request(group: &Group) -> i64 {
     let (mut command, mut datagram) = (Vec::new(), [0; 2048]);
     FIRST_REQUEST.encode(&mut command).unwrap();
     let group = group.clone().with_timeout(TIMEOUT);
-    let mut session = Session::with_id(SESSION, 0);
+    let ticket = serde_json::from_value(serde_json::json!({"session": SESSION, "number": 1})).unwrap();
+    let mut session = Session::of_ticket(ticket);
     session.begin(&group, &command, Instant::now());
     let mut step = Step::Send;
     loop {
@@ -187,15 +188,25 @@ fn group_resumes_from_old_data() {
 
 #[test]
 fn changed_membership_survives_upgrade() {
-    ["f95738f/disk", "7a7c6d0b/disk", "c4d90048/disk", "034d666d/disk", "09c2914a/disk", "bea93fac/disk"]
-        .into_iter()
-        .for_each(check_membership);
+    [
+        "f95738f/disk",
+        "7a7c6d0b/disk",
+        "c4d90048/disk",
+        "034d666d/disk",
+        "09c2914a/disk",
+        "bea93fac/disk",
+        "4d5239bc/disk",
+    ]
+    .into_iter()
+    .for_each(check_membership);
 }
 
 /// These replicas were killed during another boot, so they assume a power cut. Their sync marks show that it lost nothing.
 #[test]
 fn recovered_process_group_survives_upgrade() {
-    for name in ["c4d90048/process", "034d666d/process", "09c2914a/process", "bea93fac/process"] {
+    for name in
+        ["c4d90048/process", "034d666d/process", "09c2914a/process", "bea93fac/process", "4d5239bc/process"]
+    {
         let shutdown = std::fs::read_to_string(old_data(name).join("r0/process.json")).unwrap();
         assert!(shutdown.contains("\"synced\": false"), "{shutdown}");
         check_membership(name);
@@ -247,12 +258,14 @@ fn resume(name: &str) -> Fixture {
 mod releases {
     use super::*;
 
-    /// The three groups are at the protocol versions 1, 2 and 3.
+    /// The groups are at the protocol versions 1 to 4.
     #[test]
     #[ignore = "needs the program of another release: scripts/releases runs it"]
     fn upgraded_and_rolled_back_at_every_protocol_version() {
         let old = PathBuf::from(std::env::var_os("ELECTRODE_OLD_PROGRAM").expect("scripts/releases sets it"));
-        for (name, version) in [("a601d3f/disk", 1), ("f95738f/disk", 2), ("bea93fac/disk", 3)] {
+        for (name, version) in
+            [("a601d3f/disk", 1), ("f95738f/disk", 2), ("bea93fac/disk", 3), ("4d5239bc/disk", 4)]
+        {
             let mut fixture = Fixture::copy(&old_data(name));
             let new = std::mem::replace(&mut fixture.program, old.clone());
             fixture.start(&[]);
@@ -295,6 +308,7 @@ fn replay_reproduces_old_state() {
         "034d666d/disk",
         "09c2914a/disk",
         "bea93fac/disk",
+        "4d5239bc/disk",
     ]
     .into_iter()
     .for_each(check_replay);

@@ -160,9 +160,9 @@ fn upgrade_protocol(testbed: &mut Testbed) {
     let count = |testbed: &Testbed, version| {
         client(testbed, &program(), &["status"]).matches(&format!("protocol version {version}")).count()
     };
-    assert_eq!(count(testbed, 3), testbed.replicas());
+    assert_eq!(count(testbed, 4), testbed.replicas());
     assert!(member_upgrade(testbed).status.success());
-    wait_until("the new version", || count(testbed, 4) == testbed.replicas());
+    wait_until("the new version", || count(testbed, 5) == testbed.replicas());
     exercise_clients(testbed, 0);
 }
 
