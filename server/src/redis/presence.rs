@@ -80,6 +80,19 @@ impl Presence {
         is_isolated || self.has_given_up()
     }
 
+    /// Awaits work that has no effect, unless the server gives the connection up first. The replies to earlier requests
+    /// may be waiting behind it.
+    pub(crate) async fn unless_closing<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let mut work = std::pin::pin!(work);
+        loop {
+            match tokio::time::timeout(CHECK_INTERVAL, &mut work).await {
+                Ok(done) => return Some(done),
+                Err(_) if self.is_abandoned(Duration::ZERO) => return None,
+                Err(_) => {}
+            }
+        }
+    }
+
     /// Returns whether a request has failed because the replica was isolated.
     pub(crate) fn has_refused(&self) -> bool {
         self.0.as_ref().is_some_and(|state| state.has_refused.load(Relaxed))

@@ -16,8 +16,8 @@ use signal_hook::iterator::Signals;
 /// How long a graceful stop waits until stopping is safe. A service manager's kill timeout must be longer.
 /// The `preStop` hook of the Kubernetes manifests renews this wait every 20 s, with SIGURG and SIGTERM.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long Redis clients have to get their last responses. That is enough for a script to reach its own limit of 5 s,
-/// and to refuse the rest of its pipeline. A service manager's kill timeout must cover this time too.
+/// How long Redis clients have to get their last responses. A stalled request or a slow script is given up much earlier, so only
+/// a client that does not read needs this long. A service manager's kill timeout must cover this time too.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The signal that cancels a graceful stop. Earlier releases ignore it. SIGCONT is unsuitable, because
 /// service managers send it with every SIGTERM.

@@ -14,6 +14,7 @@ use crate::redis::sandbox::{Needs, Sandbox};
 use crate::redis::wire::Reply;
 use crate::store::Watched;
 
+pub(super) const CLOSING: &str = "TRYAGAIN the connection is closing; nothing was applied";
 /// The size limit of all replies to one request.
 const REPLIES_BYTES: usize = 16 << 20;
 /// A request with more keys than this is not batched with other requests.
@@ -128,9 +129,7 @@ pub(crate) fn run_all(
     let mut verdicts = Vec::with_capacity(attempts.len());
     for attempt in attempts {
         if attempt.client.is_abandoned(start.saturating_duration_since(attempt.started)) {
-            verdicts.push(Verdict::Failed(Refusal::Plain(
-                "TRYAGAIN the connection is closing; nothing was applied",
-            )));
+            verdicts.push(Verdict::Failed(Refusal::Plain(CLOSING)));
             continue;
         }
         sandbox.begin_request(

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::attempt::{Attempt, RoundResult, Verdict, run_all};
+use super::attempt::{Attempt, CLOSING, RoundResult, Verdict, run_all};
 use super::copies;
 use super::queue::{Queues, Ticket, lock};
 use crate::redis::keys;
@@ -201,7 +201,9 @@ impl Round<'_> {
             (if self.attempts[0].has_script { &SCRIPT_WORKERS } else { &COMMAND_WORKERS }, Instant::now());
         let (mut position, mut last_progress) = (0, started);
         loop {
-            let Ok(Ok(worker)) = timeout(WORKER_WAIT, workers.acquire()).await else {
+            let worker =
+                self.attempts[0].client.unless_closing(timeout(WORKER_WAIT, workers.acquire())).await;
+            let Ok(Ok(worker)) = worker.ok_or(Refusal::Plain(CLOSING))? else {
                 return Err(Refusal::Plain(
                     "BUSY all script workers are running slow scripts; nothing was applied",
                 ));
@@ -370,7 +372,7 @@ impl Round<'_> {
             }
             Err(_) => {
                 self.ticket.release_round_lock();
-                thread.await
+                self.attempts[0].client.unless_closing(thread).await.ok_or(Refusal::Plain(CLOSING))?
             }
         };
         result.unwrap_or(Err(Refusal::Plain("ERR the script failed; nothing was applied")))
