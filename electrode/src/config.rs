@@ -229,10 +229,13 @@ pub struct EndpointConfig {
     /// without `keys` if a member's address is not on loopback. It is `true` by default. Turn it off only if you trust every
     /// host that can reach the members, because each can impersonate one.
     pub protected: bool,
-    /// This replica's incarnation. It must be non-zero and increase at each start. Peers ignore this member's Prepares
+    /// This replica's incarnation. It must increase at each start. Peers ignore this member's Prepares
     /// and acks until they [expect](crate::Endpoint::expect_incarnation) it, so send them a message at each start.
+    ///
+    /// The default, 0, suits a group whose members do not restart. The endpoint then takes a random incarnation, and
+    /// expects of each peer the first one that it hears. Set an incarnation on all members or on none.
     pub incarnation: u32,
-    /// The incarnation initially expected of every peer. With 0, no peer's acks count until
+    /// The incarnation initially expected of every peer, if `incarnation` is set. With 0, no peer's acks count until
     /// [`crate::Endpoint::expect_incarnation`] is called.
     pub peer_incarnation: u32,
     /// Allows members to be [added](crate::Endpoint::move_members) later, by sizing the kernel programs for
@@ -280,7 +283,7 @@ impl EndpointConfig {
             keys: None,
             client_keys: None,
             protected: true,
-            incarnation: 1,
+            incarnation: 0,
             peer_incarnation: 1,
             may_grow: false,
             interface: None,
@@ -353,9 +356,6 @@ impl EndpointConfig {
         }
         if self.protected {
             self.keys.iter().chain(&self.client_keys).try_for_each(Keys::check_encryption_choice)?;
-        }
-        if self.incarnation == 0 {
-            return bad("incarnation 0 is reserved; incarnations start at 1".into());
         }
         if !self.log_slots.is_power_of_two() || self.log_slots > 1 << 20 {
             return bad(format!("log_slots {} is not a power of two up to 2^20", self.log_slots));

@@ -29,6 +29,7 @@ mod fragments;
 mod gate;
 mod gro;
 mod header_tags;
+mod incarnations;
 pub(crate) mod leader;
 #[cfg(all(test, feature = "simulation"))]
 mod random_calls;
@@ -288,6 +289,7 @@ pub struct Endpoint {
     gate: GateControl,
     sender: Sender,
     receiver: Receiver,
+    incarnations: incarnations::Incarnations,
     leader: Leader,
     monitor: PathMonitor,
     read_cache: CacheIndex,
@@ -394,7 +396,7 @@ impl Endpoint {
                 self.fast_path.move_member(member, to);
             }
             if member.index() >= old_len {
-                self.expect_incarnation(member, config.peer_incarnation);
+                self.add_peer(member);
             }
         }
         self.config = config;

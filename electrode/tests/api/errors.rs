@@ -3,6 +3,7 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
+use electrode::auth::{Key, Keys};
 use electrode::config::{Acks, Backend, EndpointConfig, UdpSend};
 use electrode::internal::wire;
 use electrode::internal::wire::{Batch, Origin};
@@ -28,6 +29,20 @@ fn peer_and_config() -> (UdpSocket, EndpointConfig) {
 
 fn open_error(config: EndpointConfig) -> Error {
     Endpoint::open(config).err().expect("must be refused")
+}
+
+#[test]
+fn key_must_say_whether_it_encrypts() {
+    let (_peer, mut config) = peer_and_config();
+    let key = |id| Key::new(id, [7; 16]).unwrap();
+    config.keys = Some(Keys::new(key(1)));
+    assert!(open_error(config.clone()).to_string().contains("`with_encryption()`"));
+    let keys = Keys::new(key(1).with_encryption());
+    config.keys = Some(keys.clone());
+    let mut endpoint = Endpoint::open(config).unwrap();
+    let error = endpoint.set_keys(&keys.clone().with(key(2)).unwrap()).unwrap_err();
+    assert!(error.to_string().contains("key 2 does not say"), "{error}");
+    endpoint.set_keys(&keys.with(key(2).without_encryption()).unwrap()).unwrap();
 }
 
 #[test]

@@ -116,6 +116,7 @@ plants! {
     O9, ReplacedLogCountsAsPowerLoss, "D20", "with --operator: a replaced or rolled-back log counts as one that only lost power";
     W6, SyncCompletesAtCommit, "D21", "unit test only: a sync request completes when its op commits";
     W7, RetryLoggedAfterEviction, "W4", "unit test only: a new leader logs a retry so late that its session is evicted in between";
+    W8, LateFirstWriteAdmitted, "W6", "unit test only: a leader admits a stamped first write behind the horizon";
     O10, SyncHidesRecovery, "D21", "with --operator: the response to a sync request hides a recovery";
     R4, ResumeWithOwnLog, "D20", "unit test only: a member that lost unsynced ops resumes with its own log";
     V5, ChangeCommitsBeforeSync, "D22", "unit test only: a membership change commits before it is synced";
@@ -253,7 +254,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 132);
+        assert_eq!(PlantedBug::ALL.len(), 133);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

@@ -424,6 +424,7 @@ impl Driver {
         let now = self.begin_step();
         self.replica.set_path_payload_bytes(self.endpoint.path_payload_bytes());
         self.addresses.set_path_payload_bytes(self.endpoint.path_payload_bytes());
+        self.addresses.publish_first_request(&self.replica);
         self.endpoint.set_gso(self.replica.sends_gso());
         let delay_ns = INPUT_RULE_TIMEOUTS * self.replica.config().leader_timeout_ns;
         self.endpoint.enforce_input_rules(Duration::from_nanos(delay_ns).min(INPUT_RULE_DELAY_MAX));

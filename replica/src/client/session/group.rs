@@ -54,6 +54,7 @@ pub struct Group {
     removed: Arc<AtomicU32>,
     /// The mask of the members that must get no request.
     barred: Arc<AtomicU32>,
+    pub(crate) first_request: super::first_request::FirstRequest,
 }
 
 /// The error for a command that exceeds the group's size limit.
@@ -95,6 +96,7 @@ impl Group {
             paths: Arc::default(),
             removed: Arc::default(),
             barred: Arc::default(),
+            first_request: Default::default(),
         }
     }
 
