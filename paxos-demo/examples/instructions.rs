@@ -113,8 +113,15 @@ impl Workload {
         while let Ok(length) = self.socket.recv(&mut buffer) {
             let Some(packet) = self.group.parse(&buffer[..length]) else { continue };
             for session in &mut self.sessions {
-                if let Step::Failed(error) = session.on_packet(&self.group, &packet, now) {
-                    return Err(error.into());
+                match session.on_packet(&self.group, &packet, now) {
+                    Step::Failed(error) => return Err(error.into()),
+                    // The first write of a session is sent again once it has its number.
+                    Step::Send => {
+                        for packet in session.packets() {
+                            self.socket.send_to(packet, self.group.members()[0])?;
+                        }
+                    }
+                    Step::Wait(_) | Step::Done => {}
                 }
             }
         }

@@ -52,7 +52,8 @@ fn full_cluster_rejects_growing_writes() {
     });
 
     // Build one write manually, so that it can be retransmitted later.
-    let (group, mut session) = (cluster.group(), Session::new(leader));
+    let ticket = serde_json::from_value(serde_json::json!({"session": 7, "number": 1})).unwrap();
+    let (group, mut session) = (cluster.group(), Session::of_ticket(ticket));
     let socket = open_socket(&group).unwrap();
     let command = Command::IncrBy { key: b"counter", delta: 1 }.encoded().unwrap();
     session.begin(&group, &command, Instant::now());

@@ -79,7 +79,8 @@ pub fn forgeries(genuine: &[u8]) -> Vec<Vec<u8>> {
         modified(&|h, _| h.auth_tag = (h.auth_tag.get() ^ 1).into()),
         modified(&|h, payload| other.seal(h, payload)),
         modified(&|h, _| h.last = (h.last.get() ^ 1).max(h.first.get()).into()),
-        modified(&|h, _| h.commit = (h.commit.get() + 1).into()),
+        // In an ack, any other non-zero value would be refused before the tag is checked (L2).
+        modified(&|h, _| h.commit = u64::from(h.commit.get() == 0).into()),
     ]
     .into_iter()
     .filter(|forged| forged != genuine)
