@@ -84,7 +84,7 @@ impl Members {
 
     /// Waits until each member has recorded its state after `op`.
     fn wait_for_records(&self, op: u64) {
-        for id in 0..self.nodes.len() {
+        for id in self.nodes.iter().map(RawNode::id) {
             eventually(|| {
                 // The op follows a magic number, a timeline and the tag of an option.
                 let bytes = fs::read(self.testbed.path(id).join("replay-check")).unwrap();
@@ -177,14 +177,68 @@ fn replay_that_differs_is_repaired_and_its_files_are_kept() {
             .for_each(|to| _ = fs::copy(dir.join(&name), old.join(to)).unwrap());
     }
     let file = group.testbed.path("backup");
-    BackupSource::data_dir(&group.testbed.group, 2, &old, None, Typed(Old::default()))
-        .unwrap()
-        .save(&file)
-        .unwrap();
+    let rewritten = BackupSource::data_dir(&group.testbed.group, 2, &old, None, Typed(New::default())).unwrap();
+    let warns = |source: &BackupSource| source.warnings().iter().any(|text| text.contains("differ from those"));
+    assert!(warns(&rewritten));
+    drop(rewritten);
+    let source = BackupSource::data_dir(&group.testbed.group, 2, &old, None, Typed(Old::default())).unwrap();
+    assert!(!warns(&source));
+    source.save(&file).unwrap();
     assert_eq!(Backup::open(&file).unwrap().load(Typed(Old::default())).unwrap().0.0, 70);
 
     group.crash_and_start::<New>();
     assert_eq!(group.node::<New>(1).read(()).wait(), Ok(70));
+}
+
+#[test]
+fn member_that_missed_the_ops_does_not_lead_with_a_changed_history() {
+    let mut group = Members::new::<Old>(3, Durability::Disk);
+    group.node::<Old>(0).write(1).wait().unwrap();
+    group.wait_for_sums(1);
+    group.nodes.pop().unwrap().stop().wait().unwrap();
+    assert_eq!(group.node::<Old>(0).write(70).wait(), Ok(71));
+    group.wait_for_records(group.nodes[0].status().applied);
+
+    group.crash_and_start::<New>();
+    group.notices.expect("accept its state");
+    group.nodes.push(group.start::<New>(2, false));
+    eventually(|| group.nodes[2].probes().status(WAIT_LIMIT).unwrap().diverged.ok_or("it has not replayed"));
+    assert_eq!(group.node::<New>(2).read_local(()).wait(), Err(Reason::NotLoaded));
+
+    group.crash_and_start::<Old>();
+    group.wait_for_sums(71);
+}
+
+/// Stores its last command times `FACTOR`, and responds with nothing.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Silent<const FACTOR: u64>(u64);
+
+impl<const FACTOR: u64> App for Silent<FACTOR> {
+    type Command = u64;
+    type Query = ();
+    type Answer = Option<u64>;
+
+    fn apply(&mut self, amount: u64, _: At) -> Option<u64> {
+        self.0 = amount * FACTOR;
+        None
+    }
+
+    fn read(&self, (): ()) -> Option<u64> {
+        Some(self.0)
+    }
+}
+
+#[test]
+fn replay_that_changes_only_the_state_raises_an_alarm() {
+    let mut group = Members::new::<Silent<1>>(1, Durability::Disk);
+    group.node::<Silent<1>>(0).write(7).wait().unwrap();
+    group.wait_for_records(group.nodes[0].status().applied);
+    group.crash_and_start::<Silent<1>>();
+    assert_eq!(group.node::<Silent<1>>(0).read(()).wait(), Ok(Some(7)));
+    assert!(!group.notices.contain("has changed"));
+    group.crash_and_start::<Silent<2>>();
+    assert_eq!(group.node::<Silent<2>>(0).read(()).wait(), Ok(Some(14)));
+    group.notices.expect("has changed either its state or its responses");
 }
 
 #[test]

@@ -138,14 +138,14 @@ impl BackupSource {
     pub(crate) fn from_contents(
         id: u8,
         dir: &Path,
-        storage::Contents { snapshot, log, warnings, meta, last_normal_view }: storage::Contents,
+        storage::Contents { snapshot, log, mut warnings, meta, last_normal_view }: storage::Contents,
         machine: impl StateMachine,
     ) -> Result<Self, BackupError> {
         if snapshot.is_none() && log.is_empty() && !warnings.is_empty() {
             return Err(BackupError::Replay { op: 1, reason: warnings.join("; ") });
         }
         let (service, op) =
-            catch_app_panic(|| replay(machine, dir, (snapshot, log))).map_err(BackupError::Panicked)??;
+            catch_app_panic(|| replay(machine, dir, (snapshot, log), *meta.state_record, &mut warnings)).map_err(BackupError::Panicked)??;
         let snapshot = Box::new(service.snapshot(op));
         let lineage =
             Lineage::new(meta.cluster_id(), &meta.timeline, last_normal_view, *meta.history.clone());

@@ -246,6 +246,15 @@ pub enum ReplicaEvent {
         /// The op after which the states were compared.
         op: OpNumber,
     },
+    /// The replay of the log has changed either the state's hash or the responses, which can have a harmless cause (H2).
+    #[error(
+        "the replay of this replica's log has changed either its state or its responses up to op {op}: this release of the \
+         application behaves differently, or `apply` is not deterministic. The replica continues with the new state"
+    )]
+    ReplayMayDiffer {
+        /// The op after which the states were compared.
+        op: OpNumber,
+    },
     /// This replica's state was known to differ before its restart.
     #[error(
         "this replica's state has been known to differ since op {op}. It neither leads nor serves reads until it has repaired \
@@ -363,6 +372,7 @@ impl ReplicaEvent {
             Self::StateDiffers { .. }
                 | Self::KnownToDiffer { .. }
                 | Self::ReplayDiffers { .. }
+                | Self::ReplayMayDiffer { .. }
                 | Self::StillDiffers { .. }
                 | Self::AwaitsAcceptance { .. }
                 | Self::StateAccepted
@@ -407,7 +417,7 @@ impl ReplicaEvent {
             Self::StateDiffers { leader: other, op: at } | Self::KnownToDiffer { member: other, op: at } => {
                 (member, op) = (Some(other), Some(at))
             }
-            Self::ReplayDiffers { op: at } | Self::StillDiffers { op: at } => op = Some(at),
+            Self::ReplayDiffers { op: at } | Self::ReplayMayDiffer { op: at } | Self::StillDiffers { op: at } => op = Some(at),
             Self::Repairs { leader } => member = Some(leader),
             Self::Fetches { .. }
             | Self::Converged

@@ -119,6 +119,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Resends the view-change or recovery messages that a peer ignored before the handshake completed.
     pub(super) fn repeat_requests(&mut self, to: ReplicaId) {
+        self.announce_expected_state();
         match self.state.role() {
             Role::ViewChange => self.repeat_view_change(to),
             Role::Recovering => self.request_recovery(to),
@@ -156,6 +157,7 @@ impl<M: StateMachine> Replica<M> {
             || (role == Role::ViewChange && self.election.has_vote() && from == state.leader());
         match message {
             _ if self.space.ignores(ctx, &message) => ctx.ignore(),
+            PeerMessage::StartView { .. } if state.is_stopping() => ctx.ignore(),
             PeerMessage::DoViewChangeAmong { view, .. }
             | PeerMessage::StartView { view, .. }
             | PeerMessage::RecoveryResponse { view, .. }
@@ -180,6 +182,7 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::CheckState { op } if from_leader => _ = self.begin_state_check(op),
             PeerMessage::StateReport(report) => self.on_state_report(from, report),
             PeerMessage::StateDiffers { needs } => self.on_peer_differs(from, needs),
+            PeerMessage::ExpectsState(report) => self.on_expected_state(report),
             // Address gossip: a checksum of all member addresses, and one member's address.
             PeerMessage::AddressDigest { sum: checksum } => Membership::on_gossip(ctx, state, from, checksum),
             PeerMessage::Address(address) if state.learn_addresses(ctx, [&address]) => self.drop_removed(),

@@ -43,8 +43,8 @@ pub(crate) enum Intent {
     Repair {
         snapshot: IncomingSnapshot,
     },
-    /// Stop following the current view until the log has space again (D28).
-    AwaitSpace,
+    /// Stop following the current view, until the log has space again (D28) or for a planned stop (H2).
+    StopFollowing,
     /// Recover from a rollback, in this view or a later one (D7).
     Recover {
         view: View,
@@ -58,7 +58,7 @@ impl Intent {
         match self {
             Self::Recover { view } => (true, *view),
             Self::ChangeView { view, .. } | Self::EnterView { view, .. } => (false, *view),
-            Self::CatchUp { .. } | Self::Repair { .. } | Self::AwaitSpace => (false, View(0)),
+            Self::CatchUp { .. } | Self::Repair { .. } | Self::StopFollowing => (false, View(0)),
         }
     }
 }
@@ -160,7 +160,7 @@ impl<M: StateMachine> Replica<M> {
             Intent::CatchUp { snapshot } => self.catch_up(snapshot),
             Intent::Repair { snapshot } => self.install_repair(snapshot),
             // As after a restart, the member has no vote in a view that it has already joined.
-            Intent::AwaitSpace => self.await_view(false),
+            Intent::StopFollowing => self.await_view(false),
             Intent::Recover { view } => {
                 self.advance_view(view);
                 self.state.save_views(&mut self.ctx);
@@ -302,7 +302,7 @@ impl<M: StateMachine> Replica<M> {
     /// Continues with `service`, which is the state after the applied op.
     pub(super) fn adopt_service(&mut self, service: Service<M>) {
         self.bad_snapshots = 0;
-        self.state.set_agreed(None);
+        self.state.on_state_replaced();
         self.state_check.abandon_round();
         self.divergence.on_state_replaced(&mut self.ctx);
         self.executor.replace(&self.state, service);

@@ -198,6 +198,12 @@ impl State {
         (self.record, self.unchecked_after) = (record, is_ahead.then_some(self.applied));
     }
 
+    /// Records that a member's snapshot has replaced the state. A replay from there still has to reach an awaited state.
+    pub(crate) fn on_state_replaced(&mut self) {
+        let expected = self.awaited_state().filter(|expected| expected.op > self.applied);
+        self.resume_record(StateRecord { expected, differs_at: None });
+    }
+
     pub(crate) fn stop_awaiting_state(&mut self) {
         self.unchecked_after = None;
     }
@@ -257,10 +263,14 @@ impl State {
             // A replica with an empty log may have learnt its addresses from a member with a conflicting history.
             self.meta.addresses.rewind(OpNumber(0));
         }
+        let committed = self.history.committed;
+        let is_kept = |expected: StateReport| expected.op <= committed.op && timeline.start.covers(committed);
+        if !self.record.expected.is_some_and(is_kept) {
+            // The recovery may give the number of the recorded op to another one.
+            self.set_record(StateRecord { expected: None, ..self.record });
+        }
         self.history.enter(timeline, self.last_op());
         self.reported_voters = None;
-        // The recovery may give the number of the recorded op to another one.
-        self.set_record(StateRecord { expected: None, ..self.record });
         self.update_meta(ctx, |meta| meta.enter_timeline(timeline));
     }
 

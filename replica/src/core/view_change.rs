@@ -534,8 +534,8 @@ impl<M: StateMachine> Replica<M> {
             self.cast_vote();
         }
         self.fetch_tick();
-        if self.space.is_log_full() {
-            // D28: this member could not store the log of any view, so it neither asks for one nor starts one.
+        if self.space.is_log_full() || self.state.is_stopping() {
+            // This member could not store the log of any view (D28), or would not apply it (H2). So it neither asks for one nor starts one.
             self.election.extend_timeout(&self.ctx);
             self.election.announce_at = self.election.timeout_at;
             return;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use electrode::pinned_log;
 use electrode::types::{OpNumber, ReplicaId, View};
 
-use super::disk::{FoundLog, HistoryRecord, Owner};
+use super::disk::{FoundLog, HistoryRecord, Owner, read_state_record};
 use super::files::{Files, RealFiles};
 use super::state_file::StateFile;
 use super::{Durability, IfEmpty, StorageError, meta_file, process};
@@ -83,6 +83,7 @@ pub(crate) fn read_files(
     }
     let mut meta = warn_if_damaged(meta_file::read(files), &mut warnings)?.unwrap_or_default();
     *meta.history = HistoryRecord::read(files, &meta.timeline).unwrap_or_default();
+    *meta.state_record = read_state_record(files, meta.timeline.id).unwrap_or_default();
     if meta.needs_recovery() {
         warnings.push(format!(
             "{}: the replica was recovering, so acknowledged writes may be missing",

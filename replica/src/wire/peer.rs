@@ -333,6 +333,8 @@ pub enum PeerMessage {
         /// A snapshot that repairs the sender's state must include this op.
         needs: OpNumber,
     },
+    /// The state that the sender's replay has to reach, or has missed (H2). It is repeated while the sender has no leader.
+    ExpectsState(StateReport),
 }
 
 /// The digest of a member's whole state after one op.

@@ -78,15 +78,19 @@ impl<M: StateMachine> Replica<M> {
 
     pub(in crate::core) fn repair_deadline(&self) -> u64 {
         let download = self.repair.download.as_ref().map_or(NEVER, Download::deadline);
-        if self.state.differs_at().is_some() { download.min(self.repair.announce_at) } else { NEVER }
+        if self.state.is_trusted() { NEVER } else { download.min(self.repair.announce_at) }
     }
 
     pub(in crate::core) fn repair_tick(&mut self) {
-        if self.state.differs_at().is_none() {
+        if self.state.is_trusted() {
             return;
         }
-        if self.ctx.now >= self.repair.announce_at {
+        let is_due = self.ctx.now >= self.repair.announce_at;
+        if is_due {
             self.repair.announce_at = self.ctx.now + self.ctx.config.heartbeat_ns;
+            self.announce_expected_state();
+        }
+        if is_due && self.state.differs_at().is_some() {
             self.ctx.broadcast(&PeerMessage::StateDiffers { needs: self.state.retained_after() });
             // A lost report could hide that this member belongs to a majority.
             let counts = self.repair.download.is_none();

@@ -1,13 +1,14 @@
 //! Checks that a replay of the log reaches the state that the member had before its restart (H2).
 //!
 //! The member pauses its replay at the op of its [record](crate::core::StateRecord), and serves no request until it has
-//! compared the states. Equal responses rule out a known difference, so an ordinary restart hashes nothing.
+//! compared the states. While there is no leader, the members share their records, so that one that has missed the last
+//! ops cannot lead with a history that the others know to be changed.
 
 use crate::core::plant::PlantedBug;
-use crate::core::state_record::Comparison;
+use crate::core::state_record::{Comparison, StateRecord};
 use crate::core::{Replica, ReplicaEvent};
 use crate::machine::StateMachine;
-use crate::wire::peer::StateReport;
+use crate::wire::peer::{PeerMessage, StateReport};
 
 impl<M: StateMachine> Replica<M> {
     /// Begins the check, or reports a difference that was known before the restart. The snapshot must be loaded.
@@ -25,16 +26,27 @@ impl<M: StateMachine> Replica<M> {
             // The log of a view holds every committed op, so the record belongs to another history.
             return self.end_replay_check(None);
         }
-        let Some(service) = self.executor.service().filter(|_| self.state.applied() == expected.op) else {
-            return;
-        };
-        let needs_hash = self.ctx.hash_suffices
-            || service.digest().history != expected.history
-            || self.state.record().differs_at.is_some();
-        if !needs_hash {
-            self.end_replay_check(None);
-        } else if !self.state_check.is_hashing {
+        if self.state.applied() == expected.op && !self.executor.is_running() && !self.state_check.is_hashing {
             self.executor.pin_at = Some(expected.op);
+        }
+    }
+
+    pub(in crate::core) fn announce_expected_state(&mut self) {
+        let is_wanted = !self.state.is_trusted() && !self.state.is_normal();
+        if let Some(expected) = self.state.record().expected.filter(|_| is_wanted) {
+            self.ctx.broadcast(&PeerMessage::ExpectsState(expected));
+        }
+    }
+
+    /// Takes over a member's record if that is later than this replica's state and record.
+    pub(in crate::core) fn on_expected_state(&mut self, expected: StateReport) {
+        let own = self.state.record();
+        // A job or a hash in progress assumes the current record.
+        let is_idle = !self.executor.is_running() && !self.state_check.is_hashing;
+        let is_later = expected.op > self.state.applied() && own.expected.is_none_or(|own| own.op < expected.op);
+        if is_later && is_idle && !self.state.is_normal() && !self.state.is_stopping() && own.differs_at.is_none() {
+            self.state.resume_record(StateRecord { expected: Some(expected), ..own });
+            self.executor.pin_at = None;
         }
     }
 
@@ -42,7 +54,15 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn end_replay_check(&mut self, replayed: Option<StateReport>) {
         let Some(expected) = self.state.awaited_state() else { return };
         self.state.stop_awaiting_state();
-        match replayed.map(|replayed| replayed.compare(&expected, self.ctx.hash_suffices)) {
+        let comparison = replayed.map(|replayed| replayed.compare(&expected, self.ctx.hash_suffices));
+        let has_changed = |replayed: StateReport| {
+            replayed.version == expected.version
+                && (replayed.digest, replayed.history) != (expected.digest, expected.history)
+        };
+        if comparison != Some(Comparison::Different) && replayed.is_some_and(has_changed) {
+            self.ctx.report(ReplicaEvent::ReplayMayDiffer { op: expected.op });
+        }
+        match comparison {
             Some(Comparison::Equal) => self.state.set_agreed(Some(expected)),
             Some(Comparison::Different) => {
                 self.ctx.report(ReplicaEvent::ReplayDiffers { op: expected.op });

@@ -223,7 +223,9 @@ impl<M: StateMachine> Replica<M> {
         if !self.state.has_log() {
             return self.ctx.ignore();
         }
-        if self.donor.has_failed(now) || self.backlog.load(now).is_hung {
+        // The client then asks another member. Without a leader, it has chosen this one despite a warning.
+        let is_suspect = self.state.is_follower() && !self.state.is_trusted();
+        if is_suspect || self.donor.has_failed(now) || self.backlog.load(now).is_hung {
             let refusal = SnapshotChunk::refusal(request.nonce);
             return self.ctx.send_datagram(from, CHUNK_HEADER_BYTES, |out| refusal.encode(out));
         }

@@ -157,7 +157,7 @@ impl<M: StateMachine> Replica<M> {
         match self.state.role() {
             _ if !self.space.is_log_full => {}
             Role::Leader => self.change_view_to(self.state.next_view(), ViewChangeReason::Handover),
-            Role::Follower => self.freeze_for(Intent::AwaitSpace),
+            Role::Follower => self.freeze_for(Intent::StopFollowing),
             _ => {}
         }
     }

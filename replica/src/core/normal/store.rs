@@ -59,9 +59,13 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Applies only the ops that are committed now, so that a snapshot can hold all that this replica has applied.
-    /// From now on, it serves no request as the leader, and declines to become one.
+    /// From now on, it serves no request as the leader, and declines to become one. As a follower, it acknowledges no
+    /// further op, which its next release would have to replay.
     pub(crate) fn stop_applying(&mut self) {
         self.state.stop_applying();
+        if self.state.is_follower() {
+            self.freeze_for(crate::core::Intent::StopFollowing);
+        }
     }
 
     /// Returns whether a command or a timer may have changed the state after `op`.

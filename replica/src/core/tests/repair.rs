@@ -219,6 +219,18 @@ fn differing_member_passes_its_state_on_to_nobody() {
 }
 
 #[test]
+fn stopping_follower_acknowledges_no_further_op() {
+    let mut network = group(3, PlantedBugs::NONE);
+    network.run(200);
+    network.replicas[1].stop_applying();
+    network.run(50);
+    write(&mut network, "second");
+    network.run(3000);
+    let last_ops = Vec::from_iter(network.replicas.iter().map(|replica| replica.log().last_op()));
+    assert_eq!((last_ops, network.leader().view()), (vec![op(2), op(1), op(2)], View(0)));
+}
+
+#[test]
 fn group_without_a_voter_that_may_lead_waits_for_the_operator() {
     let mut network = group(3, PlantedBugs::NONE);
     taint(&mut network, 1, "a");

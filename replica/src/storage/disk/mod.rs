@@ -78,6 +78,7 @@ pub(crate) use handle::SHORT_WRITE_TIME_MAX;
 pub(crate) use handle::ShortWrite;
 pub use handle::Stepper;
 pub(crate) use history::HistoryRecord;
+pub(crate) use state_record::read_state_record;
 pub(super) use open::{FoundLog, open};
 #[doc(hidden)]
 pub(crate) use space::LogSpace;

@@ -11,6 +11,15 @@ use crate::storage::layout::STATE_RECORD_FILE;
 
 const MAGIC: [u8; 8] = *b"elecsr1\n";
 
+/// Reads the record. A damaged one counts as none.
+pub(crate) fn read_state_record(files: &dyn Files, timeline: u64) -> Result<StateRecord, StorageError> {
+    let bytes = read_if_exists(files, STATE_RECORD_FILE)?.unwrap_or_default();
+    let (written_in, mut record): (u64, StateRecord) = decode_sector(MAGIC, &bytes).unwrap_or_default();
+    // A recovery may have given the op's number to another op.
+    record.expected.take_if(|_| written_in != timeline);
+    Ok(record)
+}
+
 pub(super) struct StateRecordFile {
     file: Box<dyn FileWriter>,
     timeline: u64,
@@ -18,12 +27,9 @@ pub(super) struct StateRecordFile {
 }
 
 impl StateRecordFile {
-    /// Opens the file. A damaged record counts as none, and so does one that `has_log` says has outlived its log.
+    /// Opens the file. Without `has_log`, the record has outlived its log and counts as none.
     pub(super) fn open(files: &dyn Files, timeline: u64, has_log: bool) -> Result<Self, StorageError> {
-        let bytes = read_if_exists(files, STATE_RECORD_FILE)?.filter(|_| has_log).unwrap_or_default();
-        let (written_in, mut record): (u64, StateRecord) = decode_sector(MAGIC, &bytes).unwrap_or_default();
-        // A recovery may have given the op's number to another op.
-        record.expected.take_if(|_| written_in != timeline);
+        let record = if has_log { read_state_record(files, timeline)? } else { StateRecord::default() };
         let file = write_atomic(files, STATE_RECORD_FILE, &[&encode_sector(MAGIC, &(timeline, record))])?;
         Ok(Self { file, timeline, record })
     }

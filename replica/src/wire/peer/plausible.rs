@@ -166,7 +166,7 @@ impl PeerMessage {
             | Self::GetSnapshotRange { op, .. }
             | Self::AskFingerprint { op }
             | Self::CheckState { op } => op_ok(op),
-            Self::StateReport(report) => op_ok(&report.op),
+            Self::StateReport(report) | Self::ExpectsState(report) => op_ok(&report.op),
             Self::Fingerprint { op, oldest, .. } => op_ok(op) && oldest <= op,
             Self::SnapshotChunk { view, op, .. } => view_ok(view) && op_ok(op),
         }

@@ -30,6 +30,7 @@ impl PeerMessage {
             | Self::LogLow { .. }
             | Self::FeatureLevel { .. }
             | Self::StateDiffers { .. }
+            | Self::ExpectsState(_)
             | Self::Nack { .. }
             | Self::GetState { .. }
             | Self::GetSnapshot { .. }
