@@ -133,7 +133,7 @@ spec:
               add: [BPF, NET_ADMIN, PERFMON]
           # After the kubelet's SIGTERM, the replica waits until the group can spare it, but for only 30 s. This loop renews
           # that wait in the background: SIGURG cancels it, and SIGTERM starts it again. The pause between them lets the
-          # replica notice the first, and the lock prevents a second loop, because two SIGTERMs in a row stop it at once.
+          # replica notice the first, and the lock prevents a second loop, because two SIGTERMs in a row end its wait.
           lifecycle:
             preStop:
               exec:

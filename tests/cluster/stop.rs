@@ -165,10 +165,17 @@ fn only_one_of_two_concurrent_stops_succeeds() {
 #[test]
 fn disk_mode_allows_any_stop() {
     let mut cluster = start(Spec { durability: Durability::Disk, ..loopback(3) });
+    write_keys(&mut cluster.client().unwrap(), 1);
+    await_applied(&cluster);
     for (id, unavailable) in [(2, false), (1, true), (0, true)] {
         let (code, text) = stop(&cluster.config_path(), id, &[]);
         assert_eq!((code, text.contains("The group is unavailable")), (Some(0), unavailable), "{text}");
         assert!(cluster.has_ended(id));
+        // A stop that costs the quorum is graceful too.
+        let mut files = std::fs::read_dir(cluster.config_path().with_file_name(format!("replica-{id}")))
+            .unwrap()
+            .map(|file| file.unwrap().file_name());
+        assert!(files.any(|name| name.to_string_lossy().starts_with("snapshot-")), "replica {id}");
     }
 }
 

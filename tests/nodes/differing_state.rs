@@ -84,7 +84,7 @@ impl Members {
 
     /// Waits until each member has recorded its state after `op`.
     fn wait_for_records(&self, op: u64) {
-        for id in self.nodes.iter().map(RawNode::id) {
+        for id in 0..self.nodes.len() {
             eventually(|| {
                 // The op follows a magic number, a timeline and the tag of an option.
                 let bytes = fs::read(self.testbed.path(id).join("replay-check")).unwrap();
@@ -177,17 +177,31 @@ fn replay_that_differs_is_repaired_and_its_files_are_kept() {
             .for_each(|to| _ = fs::copy(dir.join(&name), old.join(to)).unwrap());
     }
     let file = group.testbed.path("backup");
-    let rewritten = BackupSource::data_dir(&group.testbed.group, 2, &old, None, Typed(New::default())).unwrap();
-    let warns = |source: &BackupSource| source.warnings().iter().any(|text| text.contains("differ from those"));
-    assert!(warns(&rewritten));
-    drop(rewritten);
+    // The member has differed, so its files do not replace a backup of the group.
+    BackupSource::group(&group.testbed.group).unwrap().save(&file).unwrap();
+    let (kept, was_kept) = std::sync::mpsc::channel();
     let source = BackupSource::data_dir(&group.testbed.group, 2, &old, None, Typed(Old::default())).unwrap();
-    assert!(!warns(&source));
-    source.save(&file).unwrap();
+    assert!(source.warnings().iter().any(|text| text.contains("may hold the wrong state")));
+    source.on_kept(move |path| kept.send(path.to_owned()).unwrap()).save(&file).unwrap();
+    assert!(was_kept.try_recv().unwrap().exists());
     assert_eq!(Backup::open(&file).unwrap().load(Typed(Old::default())).unwrap().0.0, 70);
 
     group.crash_and_start::<New>();
     assert_eq!(group.node::<New>(1).read(()).wait(), Ok(70));
+}
+
+#[test]
+fn backup_of_a_directory_warns_if_its_replay_differs() {
+    let mut group = Members::new::<Old>(1, Durability::Disk);
+    group.node::<Old>(0).write(70).wait().unwrap();
+    group.wait_for_records(group.nodes[0].status().applied);
+    group.nodes[0].admin().abort();
+    group.nodes.remove(0).join().wait().unwrap();
+    let (config, dir) = (&group.testbed.group, group.testbed.path(0));
+    let old = BackupSource::data_dir(config, 0, &dir, None, Typed(Old::default())).unwrap();
+    assert!(old.warnings().is_empty());
+    let new = BackupSource::data_dir(config, 0, &dir, None, Typed(New::default())).unwrap();
+    assert!(new.warnings()[0].contains("may hold the wrong state"));
 }
 
 #[test]
@@ -372,6 +386,12 @@ fn running_digest_needs_differing_responses_unless_it_is_conclusive() {
         } else {
             assert_eq!(nodes[2].probes().health(WAIT_LIMIT), Health::Ready(Role::Follower));
             assert!(read(2).is_ok() && read(2) != read(0));
+            // The alarm alone does not make backups pile up.
+            let dir = tempfile::tempdir().unwrap();
+            for _ in 0..2 {
+                let source = BackupSource::group(&group).unwrap().on_kept(|kept| panic!("kept {kept:?}"));
+                source.save(dir.path().join("backup")).unwrap();
+            }
         }
     }
 }

@@ -237,6 +237,7 @@ impl StoreFrontend {
         Status {
             diverged: None,
             state_differs: false,
+            has_only_alarm: false,
             id: self.me,
             view: View(view),
             last_normal_view: View(view),

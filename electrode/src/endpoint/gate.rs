@@ -199,7 +199,7 @@ impl Gate<'_> {
             format!("op {last_op} must fit in 48 bits")
         } else if incarnations.is_random
             && state == GateState::Follow
-            && gate.epoch == Epoch(0)
+            && (gate.epoch == Epoch(0) || incarnations.unheard.contains(leader))
             && last_op > OpNumber(0)
         {
             // L20: this endpoint cannot tell the leader that sent those ops from a later incarnation.

@@ -12,7 +12,7 @@ pub(super) struct Incarnations {
     /// Whether this endpoint has chosen its own incarnation.
     pub is_random: bool,
     /// The peers whose next authentic packet decides which incarnation is expected.
-    unheard: ReplicaSet,
+    pub unheard: ReplicaSet,
 }
 
 impl Incarnations {

@@ -118,5 +118,11 @@ fn follower_that_starts_with_a_log_needs_an_incarnation() {
     with_each_backend(|open| {
         let error = open(1).gate().follow(View(0), LEADER, OpNumber(1)).unwrap_err().to_string();
         assert!(error.contains("set `EndpointConfig::incarnation`"), "{error}");
+
+        // Nor can it take its log from elsewhere before it has heard the leader.
+        let mut follower = following(open(1));
+        follower.gate().freeze(&mut |_: Event<'_>| {}).unwrap();
+        let error = follower.gate().follow(View(0), LEADER, OpNumber(1)).unwrap_err().to_string();
+        assert!(error.contains("set `EndpointConfig::incarnation`"), "{error}");
     });
 }

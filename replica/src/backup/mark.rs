@@ -30,6 +30,7 @@ pub(crate) fn store_for_first_start<T>(
     io::copy(&mut backup, &mut &pending.file).map_err(&failed)?;
     let restore = Restore::prepare_in(Backup::open(&pending.path)?, &files)?;
     check(&restore.backup)?;
+    first_start::remove_mark(&files)?;
     pending.commit().map_err(&failed)?;
     Ok(restore.backup.info())
 }

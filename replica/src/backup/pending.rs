@@ -51,8 +51,10 @@ impl PendingFile {
         Ok(Self { target, path, file })
     }
 
-    /// Gives the target a second name, and returns it. The time and a random number keep that name from ever being used again.
-    pub(crate) fn keep_target(&self) -> io::Result<PathBuf> {
+    /// Gives the target a second name, and passes it to `on_kept`. The time and a random number keep that name from ever being used again.
+    pub(crate) fn keep_target(&self, on_kept: impl FnOnce(&Path)) -> io::Result<()> {
+        // The target may lose its first name here, so its replacement must not fail for lack of space afterwards.
+        self.file.sync_all()?;
         let seconds = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let mut kept = self.target.clone();
         kept.as_mut_os_string().push(format!(".kept-{seconds}-{:08x}", random_id() as u32));
@@ -61,8 +63,9 @@ impl PendingFile {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => fs::rename(&self.target, &kept)?,
             linked => linked?,
         }
+        on_kept(&kept);
         // A power loss must not undo this and keep the replacement.
-        self.sync_directory().map(|()| kept)
+        self.sync_directory()
     }
 
     /// Replaces the target. The replacement is durable when this returns.

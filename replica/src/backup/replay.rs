@@ -5,22 +5,21 @@ use std::path::Path;
 use electrode::types::OpNumber;
 
 use super::BackupError;
-use crate::core::{CLIENT_SESSIONS_MAX, StateRecord};
 use crate::core::service::Service;
 use crate::core::snapshot::Origin;
+use crate::core::{CLIENT_SESSIONS_MAX, StateRecord};
 use crate::machine::{StateMachine, catch_app_panic};
 use crate::storage::Salvaged;
 use crate::wire::batch;
 
 /// Applies the whole log, because only a quorum could tell which of its last ops are committed. Returns the state and its last op.
 ///
-/// Adds a warning if the responses differ from those in `record` (H2).
+/// Marks `record` as differing if the responses are not those that it expects (H2).
 pub(super) fn replay<M: StateMachine>(
     machine: M,
     dir: &Path,
     (snapshot, log): Salvaged,
-    mut record: StateRecord,
-    warnings: &mut Vec<String>,
+    record: &mut StateRecord,
 ) -> Result<(Service<M>, OpNumber), BackupError> {
     let (mut service, mut applied) = match snapshot {
         // A snapshot of another state machine (`NotStore`) could decode as an empty key-value store, so
@@ -49,17 +48,11 @@ pub(super) fn replay<M: StateMachine>(
                     catch_app_panic(|| service.execute(op, time_ms, entry).map(drop).map_err(|halt| halt.0));
                 executed.unwrap_or_else(Err).map_err(|reason| failed(op, reason))?;
                 applied = op;
-                if let Some(expected) = record.expected.filter(|expected| expected.op == op) {
-                    record.differs_at = (service.digest().history != expected.history).then_some(op);
+                if record.expected.is_some_and(|at| at.op == op && at.history != service.digest().history) {
+                    record.differs_at = Some(op);
                 }
             }
         }
     }
-    warnings.extend(record.differs_at.map(|op| {
-        format!(
-            "the results up to op {op} differ from those that the group acknowledged: replay the directory with the release \
-             that wrote it, or use another member's"
-        )
-    }));
     if applied == OpNumber(0) { Err(BackupError::Empty) } else { Ok((service, applied)) }
 }

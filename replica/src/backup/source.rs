@@ -56,7 +56,7 @@ pub struct BackupSource {
 
 enum State {
     /// A running member. The backup must include the op `min_op`. `witnesses` are the members to ask for the state's
-    /// lineage. There are none if the state may have diverged, because such a backup must not replace a sound one.
+    /// lineage. There are none if a state is known to differ, because such a backup must not replace a sound one.
     Remote { socket: Arc<dyn Socket>, group: Group, min_op: OpNumber, witnesses: ReplicaSet },
     /// A state rebuilt from a data directory. The machine is kept alive because the snapshot may refer to its files.
     Replayed { snapshot: Box<Snapshot>, _machine: Box<dyn Send>, lineage: Option<Lineage> },
@@ -138,17 +138,25 @@ impl BackupSource {
     pub(crate) fn from_contents(
         id: u8,
         dir: &Path,
-        storage::Contents { snapshot, log, mut warnings, meta, last_normal_view }: storage::Contents,
+        storage::Contents { snapshot, log, mut warnings, mut meta, last_normal_view }: storage::Contents,
         machine: impl StateMachine,
     ) -> Result<Self, BackupError> {
         if snapshot.is_none() && log.is_empty() && !warnings.is_empty() {
             return Err(BackupError::Replay { op: 1, reason: warnings.join("; ") });
         }
-        let (service, op) =
-            catch_app_panic(|| replay(machine, dir, (snapshot, log), *meta.state_record, &mut warnings)).map_err(BackupError::Panicked)??;
+        let (service, op) = catch_app_panic(|| replay(machine, dir, (snapshot, log), &mut meta.state_record))
+            .map_err(BackupError::Panicked)??;
         let snapshot = Box::new(service.snapshot(op));
+        let differs_at = meta.state_record.differs_at;
+        warnings.extend(differs_at.map(|op| {
+            format!(
+                "the backup may hold the wrong state, because this replay or the member's own has differed from the group's \
+                 state after op {op}: use the release that wrote the directory, or another member's directory"
+            )
+        }));
         let lineage =
-            Lineage::new(meta.cluster_id(), &meta.timeline, last_normal_view, *meta.history.clone());
+            Lineage::new(meta.cluster_id(), &meta.timeline, last_normal_view, *meta.history.clone())
+                .filter(|_| differs_at.is_none());
         Ok(Self::new(
             id,
             State::Replayed { snapshot, _machine: Box::new(service.into_machine()), lineage },
@@ -167,8 +175,10 @@ impl BackupSource {
             return Err(BackupError::Empty);
         }
         let divergence = divergence_warning(statuses);
-        let responders = statuses.iter().flatten().map(|status| status.replica.id);
-        let witnesses = responders.filter(|_| divergence.is_none()).fold(ReplicaSet::EMPTY, ReplicaSet::with);
+        let responders = || statuses.iter().flatten().map(|status| &status.replica);
+        // An alarm alone can be harmless and lasting, and must not make backups pile up.
+        let is_sound = responders().all(|replica| replica.diverged.is_none() || replica.has_only_alarm);
+        let witnesses = responders().filter(|_| is_sound).map(|replica| replica.id).collect();
         Ok(Self::new(
             member,
             State::Remote { socket, group, min_op, witnesses },
@@ -269,9 +279,9 @@ impl BackupSource {
         let is_continued = |old| new.continues(&Provenance::read(&target, &old), PlantedBugs::NONE);
         // A file whose header cannot be read may still be a backup.
         if target.metadata().is_ok_and(|old| old.len() > 0) && !header_of(&target).is_some_and(is_continued) {
-            (self.on_kept)(
-                &pending.keep_target().map_err(BackupError::file("keep the earlier backup", path))?,
-            );
+            pending
+                .keep_target(&mut self.on_kept)
+                .map_err(BackupError::file("keep the earlier backup", path))?;
         }
         pending.commit().map_err(&cannot_write)?;
         if let Err(error) = new.write(&target) {

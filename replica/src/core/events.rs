@@ -417,7 +417,9 @@ impl ReplicaEvent {
             Self::StateDiffers { leader: other, op: at } | Self::KnownToDiffer { member: other, op: at } => {
                 (member, op) = (Some(other), Some(at))
             }
-            Self::ReplayDiffers { op: at } | Self::ReplayMayDiffer { op: at } | Self::StillDiffers { op: at } => op = Some(at),
+            Self::ReplayDiffers { op: at }
+            | Self::ReplayMayDiffer { op: at }
+            | Self::StillDiffers { op: at } => op = Some(at),
             Self::Repairs { leader } => member = Some(leader),
             Self::Fetches { .. }
             | Self::Converged

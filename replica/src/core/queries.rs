@@ -307,6 +307,7 @@ impl<M: StateMachine> Replica<M> {
             client_sessions: summary.client_sessions,
             diverged: self.divergence.since().or(self.state.differs_at()),
             state_differs: self.state.differs_at().is_some(),
+            has_only_alarm: self.divergence.since().is_some() && self.state.is_trusted(),
             transfer: self.transfer(),
             counters: self.ctx.counters,
         }

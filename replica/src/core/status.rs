@@ -74,6 +74,9 @@ pub struct Status {
     /// Whether its state is known to differ, so that it neither leads nor serves reads (H1).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub state_differs: bool,
+    /// Whether it has diverged, but its state is not known to differ. Release 0.2.0 cannot tell, and reports false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_only_alarm: bool,
     /// The progress of an incoming snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transfer: Option<Transfer>,

@@ -25,7 +25,7 @@ use crate::core::plant::PlantedBug;
 use crate::node::environment::{self, Environment};
 use crate::node::key_source::KeySource;
 use crate::node::names::{HostAddresses, NameCache};
-use crate::storage::layout::{BOOTSTRAP_BACKUP_FILE, BOOTSTRAP_FILE};
+use crate::storage::layout::{BOOTSTRAP_BACKUP_FILE, BOOTSTRAP_FILE, RESTORE_MARK_FILE};
 use crate::storage::{STATE_FILE, StorageError, first_start};
 
 /// The pause between two polls of the lookups and of the bootstrap probe.
@@ -214,23 +214,22 @@ impl Startup {
         check: impl FnOnce(&Backup) -> Result<T, BackupError>,
     ) -> Result<BackupInfo, BackupError> {
         let info = store_for_first_start(data_dir.as_ref(), backup, check)?;
-        Self::mark(&*environment::system(), data_dir.as_ref())?;
+        Self::mark(&*environment::system(), data_dir.as_ref(), RESTORE_MARK_FILE)?;
         Ok(info)
     }
 
     pub(crate) fn allow_bootstrap_in(environment: &dyn Environment, dir: &Path) -> Result<(), StorageError> {
         let files = environment.open_directory(dir)?;
         first_start::check_unformed(&*files)?;
+        first_start::remove_mark(&*files)?;
         first_start::remove_backup(&*files)?;
         drop(files);
-        Self::mark(environment, dir)
+        Self::mark(environment, dir, BOOTSTRAP_FILE)
     }
 
     /// The directory's lock must be free, because a waiting member takes it as soon as it sees the mark.
-    fn mark(environment: &dyn Environment, dir: &Path) -> Result<(), StorageError> {
-        environment
-            .write_file(dir, BOOTSTRAP_FILE, &[])
-            .map_err(StorageError::io("writing", dir.join(BOOTSTRAP_FILE)))
+    fn mark(environment: &dyn Environment, dir: &Path, name: &str) -> Result<(), StorageError> {
+        environment.write_file(dir, name, &[]).map_err(StorageError::io("writing", dir.join(name)))
     }
 
     /// Blocks until the member can start. About once per second, it passes the reason for waiting to
@@ -323,7 +322,8 @@ impl Startup {
         // The mark is written after its backup, so it is looked for first.
         let may_bootstrap = self.unresolved.auto_bootstrap
             || self.environment.planted_bugs().has(PlantedBug::JoinBootstrapsWithoutMark)
-            || self.has_file(BOOTSTRAP_FILE)?;
+            || self.has_file(BOOTSTRAP_FILE)?
+            || self.has_file(RESTORE_MARK_FILE)?;
         Ok(match may_bootstrap {
             false => Permission::None,
             true if self.has_file(BOOTSTRAP_BACKUP_FILE)? => Permission::Restore,

@@ -26,7 +26,7 @@ use crate::node::startup::open::{OpenError, OpenOptions, Opened};
 use crate::node::startup::{POLL_INTERVAL, Progress, StartMode, Startup};
 use crate::simulate::coverage::Case;
 use crate::storage::files::Files as _;
-use crate::storage::layout::BOOTSTRAP_FILE;
+use crate::storage::layout::{BOOTSTRAP_FILE, RESTORE_MARK_FILE};
 use crate::storage::{IfEmpty, StorageError};
 use crate::wire::peer::Refusal;
 
@@ -253,7 +253,9 @@ fn open_node(shared: &Shared, node: usize, group: Group, mode: StartMode) -> Res
     {
         let mut world = lock(shared);
         let volume = &mut world.nodes[node].volume;
-        if std::mem::take(&mut volume.is_marked) && volume.files.read(BOOTSTRAP_FILE).is_ok() {
+        if std::mem::take(&mut volume.is_marked)
+            && [BOOTSTRAP_FILE, RESTORE_MARK_FILE].iter().any(|mark| volume.files.read(mark).is_ok())
+        {
             world.report(Err(Violation::new("C31", node, "keeps its mark after a start")));
         }
     }

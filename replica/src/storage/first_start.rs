@@ -3,7 +3,7 @@
 //! A mark can come with a backup. That file outlasts the mark, because an interrupted first start needs it again, but it allows no bootstrap by itself.
 
 use super::files::{Files, remove_in_order};
-use super::layout::{BOOTSTRAP_BACKUP_FILE, BOOTSTRAP_FILE};
+use super::layout::{BOOTSTRAP_BACKUP_FILE, BOOTSTRAP_FILE, RESTORE_MARK_FILE};
 use super::state_file::StateFile;
 use super::{IfEmpty, Settings, StorageError, meta_file};
 use crate::core::plant::{PlantedBug, PlantedBugs};
@@ -26,7 +26,7 @@ pub(crate) fn decide(
 ) -> Result<IfEmpty, StorageError> {
     match settings.if_empty {
         // A mark can outlast the first start if that is interrupted, so it must not make a restart fail.
-        IfEmpty::Wrong if has(files, BOOTSTRAP_FILE)? && check_unformed(files).is_ok() => Ok(IfEmpty::New),
+        IfEmpty::Wrong if has_mark(files)? && check_unformed(files).is_ok() => Ok(IfEmpty::New),
         IfEmpty::New if !plants.has(PlantedBug::BootstrapFlagIgnoredAtRestart) => {
             // The directory of another member or group gets the error that says so, when it is opened.
             let is_own = |state: StateFile| {
@@ -54,7 +54,12 @@ pub(crate) fn needs_backup(files: &dyn Files, if_empty: IfEmpty) -> Result<bool,
 
 /// Removes the mark. Call this once the state file exists, which then lets an interrupted first start resume.
 pub(crate) fn remove_mark(files: &dyn Files) -> Result<(), StorageError> {
-    remove(files, BOOTSTRAP_FILE)
+    remove(files, BOOTSTRAP_FILE)?;
+    remove(files, RESTORE_MARK_FILE)
+}
+
+fn has_mark(files: &dyn Files) -> Result<bool, StorageError> {
+    Ok(has(files, BOOTSTRAP_FILE)? || has(files, RESTORE_MARK_FILE)?)
 }
 
 /// Removes the backup that came with the mark, and what an interrupted copy has left. Call this once no start can need it.

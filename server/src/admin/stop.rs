@@ -168,10 +168,10 @@ fn check_and_stop(args: &StopArgs) -> Result<(), AdminError> {
         .map_err(system_error("signal the replica"))?;
     let exits_within =
         |timeout| process.wait_for_exit(timeout).map_err(system_error("wait for the replica to exit"));
-    // The only member of a group waits for nobody but its Redis clients, which must get their replies.
+    // The only member of a group waits for nobody, and release 0.2.0 would drop its replies at a second signal.
     if costs_quorum && members > 1 && !must_be_safe && !args.force && !exits_within(CHECK_TIMEOUT)? {
         // The replica waits for its group, but its log is on disk and the operator has been warned.
-        process.signal(Signal::INT).map_err(system_error("signal the replica"))?;
+        process.signal(Signal::TERM).map_err(system_error("signal the replica"))?;
     }
     if must_be_safe && !exits_within(CHECK_TIMEOUT)? {
         // Another replica may have stopped in the meantime.

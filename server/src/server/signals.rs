@@ -1,8 +1,8 @@
 //! Signal handling of a replica.
 //!
 //! SIGTERM starts a graceful stop, which may first wait until stopping is safe for the group. `CANCEL`
-//! aborts the stop during that wait. SIGINT or a second SIGTERM stops the replica at once. SIGHUP reloads its
-//! files.
+//! aborts the stop during that wait. A second SIGTERM ends that wait, and SIGINT stops the replica at once.
+//! SIGHUP reloads its files.
 
 use std::io;
 use std::sync::Arc;
@@ -72,11 +72,13 @@ pub(super) fn handle(
         match signal {
             CANCEL => {}
             SIGHUP => admin.request_reload(),
-            SIGTERM if !is_stopping => {
+            SIGTERM if is_stopping => {}
+            SIGTERM => {
                 match must_wait().then(|| wait_for_group(&mut signals, admin, is_volatile)).flatten() {
                     Some(CANCEL) => tracing::info!("not stopping: the request was cancelled"),
-                    Some(_) => return,
-                    None => {
+                    Some(SIGINT) => return,
+                    // A second SIGTERM ends only the wait for the group.
+                    _ => {
                         let started = Instant::now();
                         while !drain() {
                             if started.elapsed() >= DRAIN_TIMEOUT {
@@ -87,7 +89,7 @@ pub(super) fn handle(
                                 );
                                 break;
                             }
-                            if interruption(&mut signals, admin).is_some_and(|signal| signal != CANCEL) {
+                            if interruption(&mut signals, admin) == Some(SIGINT) {
                                 return;
                             }
                             std::thread::sleep(Duration::from_millis(1));

@@ -68,7 +68,7 @@ fn joining_members_restore_once_each_is_marked() {
 
     // The first member is interrupted after it has used up its mark.
     new.running[0] = None;
-    assert!(has_backup(&new, 0) && !new.file("disk-0/data/bootstrap").exists());
+    assert!(has_backup(&new, 0) && !new.file("disk-0/data/bootstrap.restore").exists());
     new.start_with(0, "--join");
     (1..3).for_each(|id| drop(expect_success(&mark(&new, id, &file))));
     assert_eq!(first_reply(&new, 2, &["GET", "counter"]), "500");

@@ -44,7 +44,8 @@ fn copy_without_its_mark_allows_no_start_and_a_plain_mark_discards_it() {
     let (_old, [file, _]) = two_backups();
     let new = TestGroup::new(1, Durability::Disk);
     mark(&new, 0, &file).unwrap();
-    fs::remove_file(new.path("0/bootstrap")).unwrap();
+    assert!(!new.path("0/bootstrap").exists(), "release 0.2.0 would form an empty group");
+    fs::remove_file(new.path("0/bootstrap.restore")).unwrap();
     assert!(matches!(new.app(0).start(), Err(OpenError::Storage(StorageError::NoState { .. }))));
     Startup::allow_bootstrap(new.path(0)).unwrap();
     assert_eq!(visit(&new.app(0).start().unwrap()), 1);

@@ -112,7 +112,7 @@ impl Drop for Prober {
 fn probe(socket: &UdpSocket, group: &Group, served: &Sender<CompletedRequest>, stop: &AtomicBool) {
     let command = Command::Set { key: b"probe", value: b"value" }.encoded().expect("a short key");
     // Each probe has its own session, so a lost one blocks no other.
-    let mut in_flight: HashMap<u64, Instant> = HashMap::new();
+    let mut in_flight: HashMap<u64, Session> = HashMap::new();
     let mut buffer = [0; 2048];
     let mut next = Instant::now();
     let mut target = 0;
@@ -120,14 +120,14 @@ fn probe(socket: &UdpSocket, group: &Group, served: &Sender<CompletedRequest>, s
         let now = Instant::now();
         if now >= next {
             next = now + PROBE_INTERVAL / group.members().len() as u32;
-            in_flight.retain(|_, sent_at| now.duration_since(*sent_at) < PROBE_TIMEOUT);
+            in_flight.retain(|_, session| now.duration_since(session.started()) < PROBE_TIMEOUT);
             let mut session = Session::new(target);
             session.begin(group, &command, now);
-            in_flight.insert(session.id(), now);
             // A send error counts as packet loss.
             for packet in session.packets() {
                 let _ = socket.send_to(packet, group.members()[target]);
             }
+            in_flight.insert(session.id(), session);
             target = (target + 1) % group.members().len();
         }
         // Poll instead of blocking in `recv`, because the socket's read timeout would be rounded to whole jiffies.
@@ -136,10 +136,14 @@ fn probe(socket: &UdpSocket, group: &Group, served: &Sender<CompletedRequest>, s
         }
         let Ok(length) = socket.recv(&mut buffer) else { continue };
         if let Some(reply) = group.parse_reply(group.decrypt(&mut buffer[..length]))
-            && let Some(sent_at) = in_flight.remove(&reply.client)
-            && reply.status == ReplyStatus::Ok
+            && let Some(mut session) = in_flight.remove(&reply.client)
         {
-            let _ = served.send(CompletedRequest { sent_at, completed_at: Instant::now() });
+            let (sent_at, completed_at) = (session.started(), Instant::now());
+            // A probe is never sent again, but its reply can tell the later ones how to number their sessions.
+            session.on_reply(group, &reply, completed_at);
+            if reply.status == ReplyStatus::Ok {
+                let _ = served.send(CompletedRequest { sent_at, completed_at });
+            }
         }
     }
 }

@@ -26,7 +26,8 @@ impl<M: StateMachine> Replica<M> {
             // The log of a view holds every committed op, so the record belongs to another history.
             return self.end_replay_check(None);
         }
-        if self.state.applied() == expected.op && !self.executor.is_running() && !self.state_check.is_hashing {
+        if self.state.applied() == expected.op && !self.executor.is_running() && !self.state_check.is_hashing
+        {
             self.executor.pin_at = Some(expected.op);
         }
     }
@@ -43,8 +44,14 @@ impl<M: StateMachine> Replica<M> {
         let own = self.state.record();
         // A job or a hash in progress assumes the current record.
         let is_idle = !self.executor.is_running() && !self.state_check.is_hashing;
-        let is_later = expected.op > self.state.applied() && own.expected.is_none_or(|own| own.op < expected.op);
-        if is_later && is_idle && !self.state.is_normal() && !self.state.is_stopping() && own.differs_at.is_none() {
+        let is_later =
+            expected.op > self.state.applied() && own.expected.is_none_or(|own| own.op < expected.op);
+        if is_later
+            && is_idle
+            && !self.state.is_normal()
+            && !self.state.is_stopping()
+            && own.differs_at.is_none()
+        {
             self.state.resume_record(StateRecord { expected: Some(expected), ..own });
             self.executor.pin_at = None;
         }

@@ -7,7 +7,7 @@ use crate::simulate::world::World;
 use crate::simulate::{Checked, Violation};
 use crate::storage::IfEmpty;
 use crate::storage::files::{Files, write_atomic};
-use crate::storage::layout::{BOOTSTRAP_BACKUP_FILE, BOOTSTRAP_FILE};
+use crate::storage::layout::{BOOTSTRAP_BACKUP_FILE, RESTORE_MARK_FILE};
 
 /// A member is killed within this many effects after its mark, which cover its whole first start.
 const KILL_EFFECTS_MAX: u32 = 60;
@@ -15,7 +15,7 @@ const PATIENCE_MS: u64 = 60 * SECOND_MS;
 
 /// Does what `Startup::allow_restore` does.
 fn mark(machine: &mut Machine, backup: &[u8]) {
-    for (name, bytes) in [(BOOTSTRAP_BACKUP_FILE, backup), (BOOTSTRAP_FILE, &[])] {
+    for (name, bytes) in [(BOOTSTRAP_BACKUP_FILE, backup), (RESTORE_MARK_FILE, &[])] {
         write_atomic(&machine.volume.files, name, &[bytes]).expect("a new volume has no faults");
     }
     machine.volume.is_marked = true;

@@ -78,11 +78,11 @@ pub(crate) use handle::SHORT_WRITE_TIME_MAX;
 pub(crate) use handle::ShortWrite;
 pub use handle::Stepper;
 pub(crate) use history::HistoryRecord;
-pub(crate) use state_record::read_state_record;
 pub(super) use open::{FoundLog, open};
 #[doc(hidden)]
 pub(crate) use space::LogSpace;
 pub(crate) use space::{POOL_UNITS, SEGMENT_UNITS};
+pub(crate) use state_record::read_state_record;
 pub(super) use sync_mark::SyncMark;
 
 use super::files::{Files, UNIT_BYTES};
