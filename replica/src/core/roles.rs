@@ -197,6 +197,10 @@ impl<M: StateMachine> Replica<M> {
         self.end_transfer();
         // Opening the gate resets the kernel's record of the last durable op, so set it again (F8).
         self.repeat_ack();
+        if role == Role::Leader && self.state.differs_at().is_some() {
+            // The difference has come to light since the election (H1).
+            self.withdraw(None);
+        }
     }
 
     /// Replaces a follower's log with a newer snapshot. If the snapshot is unusable, the follower still lacks

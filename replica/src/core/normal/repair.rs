@@ -43,7 +43,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Schedules a repair. A leader leaves its view, if possible for a member of `majority`.
-    pub(super) fn withdraw(&mut self, majority: Option<ReplicaSet>) {
+    pub(in crate::core) fn withdraw(&mut self, majority: Option<ReplicaSet>) {
         if self.ctx.now - self.repair.ended_at > self.repair_delay_ns(DOUBLINGS_MAX) {
             self.repair.attempts = 0;
         }

@@ -2,7 +2,7 @@
 
 use super::network::Network;
 use super::*;
-use crate::core::state_record::Comparison;
+use crate::core::state_record::{Comparison, StateRecord};
 use crate::core::transfer::Download;
 use crate::wire::message::LOCAL;
 use crate::wire::peer::StateReport;
@@ -216,6 +216,16 @@ fn differing_member_passes_its_state_on_to_nobody() {
     let (now, follower) = (network.now, &mut network.replicas[1]);
     follower.store_snapshot();
     assert_eq!(deliver(follower, now, 2, PeerMessage::GetSnapshot { op: op(0), offset: 0 }), []);
+}
+
+#[test]
+fn leader_that_turns_out_to_differ_before_its_view_starts_steps_down() {
+    let mut network = group(3, PlantedBugs::NONE);
+    let leader = network.leader();
+    leader.enter(Role::ViewChange);
+    leader.state.set_record(StateRecord { expected: None, differs_at: Some(op(1)) });
+    leader.open_gate();
+    assert!(!leader.is_leading());
 }
 
 #[test]
