@@ -177,13 +177,9 @@ fn replay_that_differs_is_repaired_and_its_files_are_kept() {
             .for_each(|to| _ = fs::copy(dir.join(&name), old.join(to)).unwrap());
     }
     let file = group.testbed.path("backup");
-    // The member has differed, so its files do not replace a backup of the group.
-    BackupSource::group(&group.testbed.group).unwrap().save(&file).unwrap();
-    let (kept, was_kept) = std::sync::mpsc::channel();
     let source = BackupSource::data_dir(&group.testbed.group, 2, &old, None, Typed(Old::default())).unwrap();
     assert!(source.warnings().iter().any(|text| text.contains("may hold the wrong state")));
-    source.on_kept(move |path| kept.send(path.to_owned()).unwrap()).save(&file).unwrap();
-    assert!(was_kept.try_recv().unwrap().exists());
+    source.save(&file).unwrap();
     assert_eq!(Backup::open(&file).unwrap().load(Typed(Old::default())).unwrap().0.0, 70);
 
     group.crash_and_start::<New>();
@@ -202,6 +198,12 @@ fn backup_of_a_directory_warns_if_its_replay_differs() {
     assert!(old.warnings().is_empty());
     let new = BackupSource::data_dir(config, 0, &dir, None, Typed(New::default())).unwrap();
     assert!(new.warnings()[0].contains("may hold the wrong state"));
+
+    // Such a backup does not delete a sound one.
+    let (file, (kept, names)) = (group.testbed.path("backup"), std::sync::mpsc::channel());
+    old.save(&file).unwrap();
+    new.on_kept(move |name| kept.send(name.to_owned()).unwrap()).save(&file).unwrap();
+    assert!(names.try_recv().unwrap().exists());
 }
 
 #[test]

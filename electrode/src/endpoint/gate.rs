@@ -148,6 +148,7 @@ impl Gate<'_> {
     /// - `leader` is this member or no member, or `last_op` exceeds 48 bits.
     /// - The gate was open in a higher view, or in this view under another leader.
     /// - `last_op` is below an op that this endpoint has acknowledged to that leader in this view.
+    /// - The endpoint has the default incarnation, and `last_op` is not 0 at its first opening or before it has heard `leader` (L20).
     ///
     /// Also fails if waiting for running kernel programs fails.
     pub fn follow(&mut self, view: View, leader: ReplicaId, last_op: OpNumber) -> Result<Epoch> {
@@ -204,7 +205,7 @@ impl Gate<'_> {
         {
             // L20: this endpoint cannot tell the leader that sent those ops from a later incarnation.
             format!(
-                "a member that starts with a log, here up to op {last_op}, needs a persistent incarnation: set \
+                "a member that starts with a log, or has one before it hears its leader, here up to op {last_op}, needs a persistent incarnation: set \
                  `EndpointConfig::incarnation`, and increase it at each start (duty 1)"
             )
         } else if let Some(op) = gate.acknowledged

@@ -31,7 +31,7 @@ fn a_removed_member_receives_only_explicit_unicasts() {
     let [own, active, removed] = sockets;
     drop(own);
     let mut config = EndpointConfig::new(members, ReplicaId(0));
-    config.backend = Backend::Udp(UdpSend::Mmsg);
+    (config.backend, config.incarnation) = (Backend::Udp(UdpSend::Mmsg), 1);
     let mut endpoint = Endpoint::open(config).unwrap();
     let (all, op) = (ReplicaSet::all(3), OpNumber(1));
     let round = Round::majority(3, ReplicaId(0), op..=op, OpNumber(0));

@@ -422,10 +422,8 @@ impl Startup {
             BootstrapProbeResult::ExistingGroup => return Ok(StartMode::Replace),
             BootstrapProbeResult::RestoringGroup => match permission {
                 Permission::Restore => return Ok(StartMode::Bootstrap),
-                // The others would reject an empty voter (D14).
-                Permission::Bootstrap => return Ok(StartMode::Replace),
-                // The operator marks one directory after another, and a majority of replacements could form no group.
-                Permission::None => "other members are forming a new group from a backup. Mark this member's data directory with the \
+                // The others would reject an empty voter (D14), and the first view needs every voter, so it cannot be a replacement.
+                Permission::Bootstrap | Permission::None => "other members are forming a new group from a backup. Mark this member's data directory with the \
                     same backup, with `paxos-demo bootstrap --restore` or Startup::allow_restore"
                     .into(),
             },

@@ -64,7 +64,10 @@ impl Contents {
     /// Like [`Self::of`] for the file `new`. Also fails if `target` holds a backup of the other kind.
     pub(crate) fn of_replacement(new: &Path, target: &Path) -> io::Result<Self> {
         let contents = Self::of(File::open(new)?)?;
-        if File::open(target).and_then(Self::of).is_ok_and(|old| old != contents) {
+        // A damaged backup of the store does not decode either, and must not block every later one.
+        if File::open(target).and_then(Self::of).is_ok_and(|old| old != contents)
+            && Backup::open(target).is_ok()
+        {
             return Err(io::Error::other(
                 "it holds a backup of a state machine other than this group's: name another file",
             ));
@@ -100,6 +103,7 @@ mod tests {
             std::fs::write(&new, &good[..80]).unwrap();
             assert_eq!(Contents::of_replacement(&target, &target).unwrap(), Contents::Store);
             assert!(Contents::of_replacement(&new, &target).is_err());
+            assert_eq!(Contents::of_replacement(&target, &new).unwrap(), Contents::Store);
         }
     }
 

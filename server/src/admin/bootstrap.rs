@@ -25,9 +25,9 @@ pub struct BootstrapArgs {
 pub(crate) fn run(args: &BootstrapArgs) -> Result<(), String> {
     let dir = &args.data_dir;
     let mark = match &args.restore {
-        None => {
-            Startup::allow_bootstrap(dir).map(|()| "as new".into()).map_err(|error| explain(error, dir))?
-        }
+        None => Startup::allow_bootstrap(dir)
+            .map(|()| "as new, for an empty group without a backup".into())
+            .map_err(|error| explain(error, dir))?,
         Some(file) => format!("to start from the backup of op {}", allow_restore(dir, file)?),
     };
     println!(

@@ -37,7 +37,7 @@ pub(crate) fn driver(error: &DriverError) -> &'static str {
     match error {
         DriverError::Storage(error) => storage(error),
         DriverError::Fatal(Fatal::OtherFounding { .. }) => {
-            ". Use --bootstrap or --replace, respectively. `paxos-demo backup --data-dir` can save the old directory"
+            ". Use --bootstrap or --replace, respectively, or --restore with an empty directory. `paxos-demo backup --data-dir` can save the old directory"
         }
         DriverError::Fatal(Fatal::StateLost { .. }) => {
             ". `paxos-demo backup --from N` saves the state of replica N, and `paxos-demo adopt` also prepares a new group that starts from it"

@@ -268,7 +268,9 @@ fn wait_to_start(
         true
     })?;
     match mode {
-        StartMode::Bootstrap => tracing::info!("no member has any state: forming a new group"),
+        StartMode::Bootstrap => tracing::info!(
+            "no member has run before: forming a new group, from the backup if one came with the mark"
+        ),
         StartMode::Replace => tracing::warn!(
             "the data directory is empty, but the group has run: recovering from the other replicas"
         ),

@@ -65,6 +65,11 @@ fn joining_members_restore_once_each_is_marked() {
     expect_success(&mark(&new, 0, &file));
     // The others must not take the first member for a running group, and start as its replacements.
     (1..3).for_each(|id| await_reason(&new, id, "from a backup. Mark this member"));
+    // Nor may a member whose mark lacks the backup.
+    new.running[1] = None;
+    expect_success(&new.run("bootstrap --data-dir disk-1/data"));
+    new.start_with(1, "--join");
+    await_reason(&new, 1, "from a backup. Mark this member");
 
     // The first member is interrupted after it has used up its mark.
     new.running[0] = None;

@@ -222,7 +222,7 @@ fn differing_member_passes_its_state_on_to_nobody() {
 fn leader_that_turns_out_to_differ_before_its_view_starts_steps_down() {
     let mut network = group(3, PlantedBugs::NONE);
     let leader = network.leader();
-    leader.enter(Role::ViewChange);
+    leader.enter(Role::Freezing);
     leader.state.set_record(StateRecord { expected: None, differs_at: Some(op(1)) });
     leader.open_gate();
     assert!(!leader.is_leading());
