@@ -118,9 +118,10 @@ impl Operator {
 
     /// A backup may replace an earlier one of the group only if it holds all of its writes.
     fn replacement_flaw(&self, new: &TakenBackup) -> Option<String> {
-        let bugs = self.with(|_, world| world.bugs);
+        // The image of a machine on disk begins with three words of its own.
+        let (bugs, first) = self.with(|_, world| (world.bugs, if world.profile.is_on_disk { 3 } else { 0 }));
         let mut replaced = self.backups.iter().filter(|old| new.provenance.continues(&old.provenance, bugs));
-        let better = replaced.find(|old| !new.writes.starts_with(&old.writes))?;
+        let better = replaced.find(|old| !new.writes[first..].starts_with(&old.writes[first..]))?;
         Some(format!("{:?} would replace {:?}, whose writes it lacks", new.provenance, better.provenance))
     }
 
