@@ -86,7 +86,7 @@ impl Operator {
         {
             return Err(Violation::new("C25", member, "a healthy group cannot be backed up"));
         }
-        self.check_restored_group()
+        Ok(())
     }
 
     /// Runs the command on a member's host. It may fail, but must not deliver a damaged or outdated state.

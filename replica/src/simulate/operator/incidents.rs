@@ -188,7 +188,12 @@ impl Operator {
         }
         self.check_divergence_alarm()?;
         self.check_backups()?;
-        self.check_differing_states()
+        // The recorded seeds of the planted bugs rely on the random choices after these checks.
+        let rng = self.rng.clone();
+        self.check_restored_group()?;
+        self.check_differing_states()?;
+        self.rng = rng;
+        Ok(())
     }
 
     /// Grows the group, replaces members, and backs up their volumes along the way.
