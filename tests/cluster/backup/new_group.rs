@@ -67,7 +67,7 @@ fn joining_members_restore_once_each_is_marked() {
     (1..3).for_each(|id| await_reason(&new, id, "from a backup. Mark this member"));
     // Nor may a member whose mark lacks the backup.
     new.running[1] = None;
-    expect_success(&new.run("bootstrap --data-dir disk-1/data"));
+    expect_success(&new.command_on(0, "bootstrap --data-dir disk-1/data").output().unwrap());
     new.start_with(1, "--join");
     await_reason(&new, 1, "from a backup. Mark this member");
 

@@ -223,6 +223,7 @@ fn leader_that_turns_out_to_differ_before_its_view_starts_steps_down() {
     let mut network = group(3, PlantedBugs::NONE);
     let leader = network.leader();
     leader.enter(Role::Freezing);
+    leader.enter(Role::ViewChange);
     leader.state.set_record(StateRecord { expected: None, differs_at: Some(op(1)) });
     leader.open_gate();
     assert!(!leader.is_leading());
