@@ -173,9 +173,12 @@ pub(super) fn bound_addresses() -> Vec<SocketAddr> {
 /// process whose sockets this user cannot inspect.
 pub(super) fn runs_replica(address: SocketAddr) -> bool {
     let is_replica = |process: &Path| {
-        let cmdline = fs::read(process.join("cmdline")).unwrap_or_default();
-        cmdline.split(|byte| *byte == 0).nth(1) == Some(b"replica")
-            && has_socket(process, address).unwrap_or(true)
+        let runs = || {
+            let cmdline = fs::read(process.join("cmdline")).unwrap_or_default();
+            cmdline.split(|byte| *byte == 0).nth(1) == Some(b"replica")
+        };
+        // The inspection also fails if the process has just exited, and its command line is then gone.
+        runs() && has_socket(process, address).unwrap_or_else(|_| runs())
     };
     !is_out_of_reach(address)
         && fs::read_dir("/proc").is_ok_and(|all| all.flatten().any(|entry| is_replica(&entry.path())))
