@@ -119,6 +119,7 @@ fn name(number: u8) -> String {
         128 => "watermark".to_owned(),
         129 => "starts.json".to_owned(),
         130 => "history".to_owned(),
+        131 => "replay-check".to_owned(),
         _ => format!("note-{number}"),
     }
 }

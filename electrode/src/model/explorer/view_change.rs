@@ -83,7 +83,9 @@ impl Packet {
         match self {
             Prepare(op) => tests::prepare_frame(&tests::prepare(OLD_VIEW, op, op), 0, &payload(op)),
             Ack(sender) => {
-                let prepare = tests::LEADER.prepare(&new_batch(), OpNumber(0), ReplicaSet::all(3), 0);
+                // This member leads the new view, and an ack names its incarnation (L2).
+                let leader = wire::Origin { incarnation: 20 + u32::from(ME), ..tests::LEADER };
+                let prepare = leader.prepare(&new_batch(), OpNumber(0), ReplicaSet::all(3), 0);
                 let incarnation = 20 + u32::from(sender);
                 let ack = wire::prepare_ok(&prepare, ReplicaId(sender), incarnation, OpNumber(ROUND_OP));
                 tests::frame_between(false, sender, ME, &ack, &[])
