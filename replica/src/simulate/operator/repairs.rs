@@ -69,7 +69,12 @@ impl Operator {
     /// One member applies a write wrongly, while clients keep writing. The majority's state must prevail.
     fn check_one_differing_member(&mut self) -> Checked {
         let Some(voters) = self.voters_and_leader().filter(|voters| voters.len() > 2) else { return Ok(()) };
-        let member = if self.rng.bool() { voters[voters.len() - 1] } else { self.shuffled_members()[0] };
+        let leader = voters[voters.len() - 1];
+        let mut member = if self.rng.bool() { leader } else { self.shuffled_members()[0] };
+        // The snapshots of a machine on disk lack the taint, so this check could not see a leader pass it on.
+        if member == leader && self.with(|_, world| world.profile.is_on_disk) {
+            member = voters[0];
+        }
         let has = |holds: fn(&Replica) -> bool| {
             move |site: &Site, world: &World| site.replica(world, member).is_some_and(holds)
         };
