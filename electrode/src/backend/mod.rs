@@ -204,6 +204,9 @@ pub trait FastPath: Send {
     /// Returns the peers whose acks the kernel counted in a round.
     fn votes(&self, epoch: Epoch, op: OpNumber) -> ReplicaSet;
 
+    /// Adds the leader's own ack to a round in flight, so that the kernel wakes it for the ack that completes the quorum (L3).
+    fn add_own_ack(&mut self, op: OpNumber, me: ReplicaId);
+
     /// Returns and clears the peers whose copy of this round's Prepare could not be sent (L7).
     fn take_missed(&mut self, op: OpNumber) -> ReplicaSet;
 

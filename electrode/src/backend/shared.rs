@@ -214,6 +214,16 @@ pub(crate) fn begin_round(memory: &impl Memory, round: &RoundSlot) {
     ack_word.store(words::ack_word(round.epoch, round.op), Release);
 }
 
+/// Sets the leader's bit in a published round (L3). A program whose CAS comes later counts that bit. One whose CAS came
+/// earlier has already raised its match index, which the caller's next recount sees.
+pub(crate) fn add_own_ack(memory: &impl Memory, op: OpNumber, me: ReplicaId) {
+    let word = memory.word(WordId::Acks(op));
+    let mut acks = word.load(Acquire);
+    while let Err(actual) = word.cas(acks, acks | 1 << me.0) {
+        acks = actual;
+    }
+}
+
 /// Returns a peer's match index in `epoch` (L2).
 pub(crate) fn acked(memory: &impl Memory, epoch: Epoch, peer: ReplicaId) -> OpNumber {
     words::op_in_epoch(memory.word(WordId::Acked(peer)).load(Acquire), epoch)

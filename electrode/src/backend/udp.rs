@@ -61,6 +61,8 @@ impl FastPath for Udp {
         ReplicaSet::EMPTY
     }
 
+    fn add_own_ack(&mut self, _: OpNumber, _: ReplicaId) {}
+
     fn take_missed(&mut self, _: OpNumber) -> ReplicaSet {
         ReplicaSet::EMPTY
     }

@@ -42,6 +42,10 @@ impl Endpoint {
     pub fn elec_broadcast(&mut self, round: &Round, payload: &[u8]) -> Result<()> {
         self.check_round(round, payload)?;
         self.check_threshold(round)?;
+        self.begin_round(round, payload)
+    }
+
+    pub(super) fn begin_round(&mut self, round: &Round, payload: &[u8]) -> Result<()> {
         if let Some(reason) = self.leader.reject_reason(round, self.config.quorum_window) {
             return Err(round.error(reason));
         }

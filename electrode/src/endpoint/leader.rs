@@ -102,7 +102,7 @@ impl<P: FastPath + ?Sized> KernelAcks for P {
 
 struct InFlight {
     round: Round,
-    /// The peers whose acks were received in user space rather than counted by the kernel.
+    /// The members whose acks user space has counted, rather than the kernel.
     acks: ReplicaSet,
 }
 
@@ -219,6 +219,21 @@ impl Leader {
                 |r: &&mut InFlight| r.round.last == header.last() && r.round.tag == header.round_tag.get();
             if let Some(in_flight) = self.rounds.iter_mut().find(same) {
                 in_flight.acks = in_flight.acks.with(peer);
+            }
+        }
+    }
+
+    /// Records that this leader has synced the ops up to `op`. Passes the last op of each round that gains its ack to `on_added`.
+    pub(crate) fn on_synced(&mut self, me: ReplicaId, op: OpNumber, mut on_added: impl FnMut(OpNumber)) {
+        let op = op.min(self.sent);
+        if op <= self.acked[me.index()] {
+            return;
+        }
+        self.acked[me.index()] = op;
+        for InFlight { round, acks } in &mut self.rounds {
+            if round.last <= op && round.voters.contains(me) && !acks.contains(me) {
+                *acks = acks.with(me);
+                on_added(round.last);
             }
         }
     }

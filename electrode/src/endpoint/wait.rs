@@ -189,6 +189,11 @@ impl Endpoint {
         self.check_network();
     }
 
+    /// Returns [`busy_poll`](crate::config::EndpointConfig::busy_poll).
+    pub fn busy_poll_time(&self) -> Duration {
+        self.config.busy_poll
+    }
+
     /// Changes [`busy_poll`](crate::config::EndpointConfig::busy_poll).
     pub fn set_busy_poll(&mut self, time: std::time::Duration) {
         self.config.busy_poll = time;

@@ -140,6 +140,29 @@ fn threshold_must_fit_the_voters() {
     });
 }
 
+/// L21
+#[test]
+fn unsynced_leader_counts_only_after_its_sync() {
+    with_group(|group| {
+        let only_one = Round { targets: ReplicaSet::from_mask(0b010), ..round(2, 2) };
+        group[0].confirm_sync(OpNumber(9));
+        group[0].broadcast_unsynced(&only_one, b"op").unwrap();
+        poll_until(group, |[leader, ..]| leader.acked(ReplicaId(1)) == OpNumber(2));
+        assert!(
+            !group[0].has_quorum() && group[0].rounds_in_flight() == 1,
+            "a sync before the broadcast has counted"
+        );
+        group[0].confirm_sync(OpNumber(2));
+        assert!(group[0].has_quorum());
+
+        group[0].resend(&only_one, ReplicaSet::all(3), b"op").unwrap();
+        group[0].broadcast_unsynced(&round(3, 3), b"op").unwrap();
+        poll_until(group, |[leader, ..]| leader.rounds_in_flight() == 0);
+        let independent = Round { independent: true, ..round(4, 4) };
+        assert_refused(group[0].broadcast_unsynced(&independent, b"op"), "cumulative");
+    });
+}
+
 #[test]
 fn unsent_op_cannot_be_resent() {
     with_group(|[leader, ..]| {

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::group::{Recorder, open, pair, round};
+use crate::common::group::{Recorder, kernel_count, open, pair, poll_all_until, round};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare};
-use electrode::config::Backend;
+use electrode::config::{Acks, Backend};
 use electrode::endpoint::WakePolicy;
 use electrode::fabric::{Fabric, Family};
 use electrode::internal::abi::Header;
@@ -58,6 +58,40 @@ fn eager_follower_wakes_for_op_and_commit() {
     // follower starts waiting.
     assert!((1..=8).contains(&stats.kernel(Verdict::Rang)), "{stats:?}");
     assert_eq!(stats.socket.received, 0, "{stats:?}");
+}
+
+/// L3, L21: of the leader's sync and two acks, the second completes the quorum, and only an ack that does so wakes the leader.
+#[test]
+fn unsynced_leader_is_woken_once_by_the_ack_that_completes_the_quorum() {
+    require!(root);
+    let fabric = fabric(3, Family::V4);
+    let mut endpoints = crate::common::group::group(&fabric, 3, |config| config.acks = Acks::ByCaller);
+    for (op, is_leader_first) in [(1, false), (2, true)] {
+        endpoints[0].broadcast_unsynced(&round(3, op, 0, 1), b"op").unwrap();
+        let mut seen = vec![Recorder::default(); 3];
+        poll_all_until(&mut endpoints, &mut seen, "batches", |seen| {
+            seen[1..].iter().all(|it| !it.log.is_empty())
+        });
+        let [leader, first, second] = &mut endpoints[..] else { unreachable!() };
+        if is_leader_first {
+            leader.confirm_sync(OpNumber(op));
+        }
+        let before = kernel_count(leader, Verdict::PassQuorum);
+        for (index, follower) in [first, second].into_iter().enumerate() {
+            let counted = |leader: &Endpoint| {
+                [Verdict::DropVote, Verdict::DropVoteRepeated, Verdict::PassQuorum]
+                    .map(|verdict| kernel_count(leader, verdict))
+            };
+            let earlier = counted(leader);
+            leader.arm(WakePolicy::Eager);
+            follower.acknowledge(OpNumber(op)).unwrap();
+            follower.flush().unwrap();
+            wait_until("the ack is counted", || counted(leader) != earlier);
+            let has_quorum = is_leader_first || index == 1;
+            assert_eq!(leader.has_quorum(), has_quorum, "op {op}");
+            assert_eq!(kernel_count(leader, Verdict::PassQuorum) - before, u64::from(has_quorum), "op {op}");
+        }
+    }
 }
 
 #[test]

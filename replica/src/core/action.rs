@@ -102,6 +102,11 @@ pub enum Action {
     },
     /// Persist the replica's metadata before executing later actions (D7).
     SaveMeta(ReplicaMeta),
+    /// The next action is a save that delays only the later messages to these members, and changes of their incarnations.
+    ServeDuringSave {
+        /// The members that the save is about.
+        except: ReplicaSet,
+    },
     /// Persist the views before executing later actions (D3).
     SaveState {
         /// Current view.

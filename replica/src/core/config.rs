@@ -104,6 +104,8 @@ pub struct ReplicaConfig {
     pub durable: bool,
     /// In `disk` mode, the payload bytes in the stored log that trigger a snapshot.
     pub snapshot_bytes: u64,
+    /// A leader orders no further ops while this much of its log waits for its disk (L21).
+    pub unsynced_bytes_max: usize,
     /// Bugs that tests enable on purpose, to check that they are detected. Empty in production.
     pub plants: PlantedBugs,
     /// How long the first leader, once it has a quorum, waits for the remaining members.
@@ -211,6 +213,7 @@ impl ReplicaConfig {
             save_again_ns: 50 * MS,
             durable: false,
             snapshot_bytes: 64 << 20,
+            unsynced_bytes_max: 64 << 20,
             plants: PlantedBugs::NONE,
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A member has one sync in flight, and a batch that arrives during it waits for the next. If the leader sent each write
 //! at once, the members' syncs would run out of phase, and a write would wait for the latest of them. So the leader
-//! holds new writes until its own sync ends, which they have to wait for anyway, and then sends them together. It gives the
+//! holds new writes until its own sync ends, or the last group commits without it, and then sends them together. It gives the
 //! last group a fraction of a sync more to commit, because a quorum is only then ready for the next.
 //!
 //! Clients that wait for each response would still settle into two groups that take turns. The leader therefore also waits,

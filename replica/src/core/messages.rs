@@ -172,6 +172,7 @@ impl<M: StateMachine> Replica<M> {
                 self.on_missing(from, view, last_op, Missing::Gap { after, upto })
             }
             PeerMessage::Backlog { view, limit, delay_ns } => self.on_backlog(from, view, limit, delay_ns),
+            PeerMessage::Syncing => self.on_peer_syncing(from),
             PeerMessage::Room { bytes } => self.space.on_report(ctx, from, bytes),
             PeerMessage::LogLow { is_low } => self.space.on_log_low(ctx, from, is_low),
             PeerMessage::Stable { op, .. } if from_leader => self.on_stable(op),

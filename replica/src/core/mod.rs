@@ -75,7 +75,7 @@ pub(crate) use executor::MachineLoad;
 pub(crate) use executor::{Job, PinnedState, hang_timeout_ns};
 pub(crate) use membership::{ChangeProgress, ChangeRejection, WaitReason};
 pub(crate) use meta::{ReplicaMeta, is_replacement};
-pub(crate) use normal::LogClaim;
+pub(crate) use normal::{LogClaim, SpaceStatus};
 pub(crate) use read::CacheFill;
 pub use start::{StartError, StoredState};
 pub(crate) use state_record::StateRecord;
@@ -111,6 +111,7 @@ pub struct Replica<M> {
     membership: membership::Membership,
     time: time::ClusterTime,
     fetch: Option<transfer::Fetch>,
+    unsynced: normal::Unsynced,
 
     /// What to do once the fast path is frozen, that is, has stopped logging and acknowledging ops.
     intent: Option<Intent>,
@@ -191,6 +192,7 @@ impl<M: StateMachine> Replica<M> {
                 .follower
                 .deadline()
                 .min(self.pre_vote.deadline())
+                .min(self.unsynced.report_at(&self.ctx))
                 .min(self.reads.quorum.deadline(&self.ctx)),
             Role::ViewChange => self.election.deadline().min(fetch),
             Role::Recovering => self.recovery.deadline().min(fetch),
@@ -231,6 +233,7 @@ impl<M: StateMachine> Replica<M> {
             Role::Follower => {
                 self.follower.tick(ctx, state);
                 self.reads.quorum.tick(ctx, state);
+                self.report_slow_sync();
                 self.pre_vote_tick();
             }
             Role::ViewChange => self.view_change_tick(),

@@ -255,25 +255,26 @@ impl Pipeline {
 
     /// Takes the next batch if it may be sent now. Up to `pipeline_batches` may be in flight, unless they wait for
     /// their group. Any further batch must be full or end a burst or a group, and the congestion windows and pacers of
-    /// a quorum must admit it.
+    /// a quorum must admit it. None is sent while the leader's disk `is_far_behind` (L21).
     pub(crate) fn take(
         &mut self,
         ctx: &Context,
         state: &State,
         peers: &Peers,
         time_ms: u64,
+        is_far_behind: bool,
     ) -> Option<Batch> {
         self.held_until = NEVER;
         let is_in_burst = std::mem::take(&mut self.is_in_burst);
         let ops = self.batcher.queued_ops();
-        if ops == 0 {
+        if ops == 0 || is_far_behind {
             self.groups.on_sent_all();
             return None;
         }
         let last = match self.in_flight.is_empty() {
-            _ if state.stored_op() < state.last_op() => LastGroup::Syncing,
-            false => LastGroup::Synced,
             true => LastGroup::Committed,
+            false if state.stored_op() < state.last_op() => LastGroup::Syncing,
+            false => LastGroup::Synced,
         };
         if let Some(until) = self.groups.hold_until(ctx.now, last, ops, self.queued_bytes()) {
             self.held_until = until;
@@ -310,7 +311,7 @@ impl Pipeline {
         self.stalled_since = self.stalled_since.min(now);
     }
 
-    /// Records that this leader has stored the ops `previous + 1 ..= op`. `is_synced` says whether that took a sync.
+    /// Records that this leader has stored the ops `previous + 1 ..= op`, or that a quorum has done so first. `is_synced` says whether that took a sync.
     pub(crate) fn on_stored(&mut self, now: u64, previous: OpNumber, op: OpNumber, is_synced: bool) {
         if !is_synced {
             self.groups = GroupCommit::default();

@@ -170,6 +170,12 @@ plants! {
     G6, RepairDropsLoggedOps, "H3", "unit test only: a repair drops the ops after its snapshot";
     R5, LaterOpContinuesBackup, "D32", "unit test only: a backup replaces any backup of an earlier op";
     R6, RestoringMemberCountsAsEmpty, "D16", "unit test only: an empty member bootstraps although another has started from a backup";
+    Q1, LeaderCountsBeforeSync, "L21", "a leader counts toward the quorum before its own sync";
+    Q2, CommitWaitsForLeaderSync, "L21", "with --operator: a commit waits for the leader's sync although a quorum has synced the op";
+    Q3, StableIgnoresLeaderSync, "L21", "unit test only: a leader announces that all members hold ops which it has not synced";
+    Q4, UnsyncedLogUnbounded, "L21", "unit test only: a leader keeps ordering ops however far its disk lags";
+    Q5, LeaderBehindFollowerStepsDown, "D29", "with --operator: a leader steps down if one follower syncs before it, although no quorum is faster";
+    Q6, SyncingMemberIsSilent, "D33", "with --operator: a member that waits for its disk does not say so";
     S8, RecoveryProvesStart, "D6", "scenario only: a replacement's request for recovery ends a new group's wait for its voters";
 }
 

@@ -121,6 +121,11 @@ impl<M: StateMachine> Replica<M> {
         self.state.stored_op() < self.state.last_op()
     }
 
+    /// Whether the durability is `disk`.
+    pub(crate) fn syncs_each_write(&self) -> bool {
+        self.state.syncs_each_write()
+    }
+
     /// The replicated state.
     ///
     /// # Panics

@@ -43,7 +43,7 @@ pub(crate) enum Intent {
     Repair {
         snapshot: IncomingSnapshot,
     },
-    /// Stop following the current view, until the log has space again (D28) or for a planned stop (H2).
+    /// Stop following the current view, until the log has space again (D28), its disk has caught up (L21), or for a planned stop (H2).
     StopFollowing,
     /// Recover from a rollback, in this view or a later one (D7).
     Recover {
@@ -71,7 +71,8 @@ impl<M: StateMachine> Replica<M> {
         self.peers.reset_activity(ctx, state);
         (self.leader, self.follower, self.pipeline) =
             (Leader::new(ctx, state), Follower::new(ctx), Pipeline::new(ctx));
-        (self.reads, self.deferred, self.fetch, self.recovery, self.bootstrap) = Default::default();
+        (self.reads, self.deferred, self.fetch, self.recovery, self.bootstrap, self.unsynced) =
+            Default::default();
         self.sessions.reset(ctx, state);
         self.executor.pin_at = None;
         self.time.reset();

@@ -171,6 +171,7 @@ impl<M: StateMachine> Replica<M> {
             latencies: Default::default(),
 
             fetch: None,
+            unsynced: Default::default(),
             intent: None,
             leadership_transfer: None,
             divergence: Default::default(),

@@ -308,6 +308,18 @@ impl State {
         ctx.push(Action::SaveMeta(self.meta.clone()));
     }
 
+    /// Lets a member that serves go on during its next save, which then delays only the messages to `except` and their acks (D33).
+    /// With `disk`, the log's commits survive without it.
+    pub(crate) fn serve_during_save(&self, ctx: &mut Context, except: ReplicaSet) {
+        if self.may_serve_during_save(except) {
+            ctx.push(Action::ServeDuringSave { except });
+        }
+    }
+
+    pub(crate) fn may_serve_during_save(&self, except: ReplicaSet) -> bool {
+        self.is_normal() && self.syncs_each_write() && !except.contains(self.leader)
+    }
+
     /// Updates the committed voters from the log, or from `applied`, the voters in the applied state. Also
     /// persists them, in case the next incarnation has no log.
     pub(crate) fn set_committed_voters(&mut self, ctx: &mut Context, applied: Option<Voters>) {
@@ -317,6 +329,7 @@ impl State {
             && let Some(latest) = latest
             && self.meta.voters().is_none_or(|stored| stored.since < latest.since)
         {
+            self.serve_during_save(ctx, ReplicaSet::EMPTY);
             self.update_meta(ctx, |meta| meta.set_voters(latest));
             if let Some(voter) =
                 latest.voters().difference(ReplicaSet::all(ctx.config.member_count())).iter().next()
@@ -345,6 +358,7 @@ impl State {
     ) -> bool {
         let has_changed = self.meta.addresses.merge(addresses);
         if has_changed {
+            self.serve_during_save(ctx, ReplicaSet::EMPTY);
             self.update_meta(ctx, |_| ());
             // Pass the new addresses to the endpoint.
             ctx.push(Action::FollowPlaces);
@@ -522,6 +536,11 @@ impl State {
     /// Whether the durability is `process`.
     pub(crate) fn syncs_in_background(&self) -> bool {
         self.synced.is_some()
+    }
+
+    /// Whether the durability is `disk`.
+    pub(crate) fn syncs_each_write(&self) -> bool {
+        self.durable.is_some() && self.synced.is_none()
     }
 
     pub(crate) fn meta(&self) -> &ReplicaMeta {

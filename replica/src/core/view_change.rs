@@ -10,7 +10,6 @@
 //! vote is valid, so that the next leader can fetch it (U6).
 
 use std::cmp::Ordering;
-use std::ops::Range;
 
 use electrode::types::{OpNumber, ReplicaId, View};
 
@@ -23,11 +22,9 @@ use crate::wire::compat;
 use crate::wire::history::Position;
 use crate::wire::peer::{PeerMessage, ViewStart, Vote};
 
-/// The number of further disk syncs that a member needs before the view starts. Each is assumed to take as
-/// long as the member took to announce the view.
-const REMAINING_SYNCS: u64 = 3;
-/// The longest wait for those syncs, in view change timeouts.
-const SYNC_TIMEOUTS_MAX: u64 = 40;
+/// A voter waits for a next leader that is syncing for this many times as long as its own last save took, but at most for
+/// this many view change timeouts. A voter with a quick disk thus moves on, because it would be the better leader (D33).
+const SYNC_PATIENCE: u64 = 40;
 /// After this many views have failed to start, a voter whose state differs tells the operator how to continue.
 const ATTEMPTS_BEFORE_ADVICE: u32 = 3;
 
@@ -42,8 +39,8 @@ pub(crate) struct Election {
     stalled_fetch: Option<Fetch>,
     /// When this replica left the last view or became free to vote, whichever is later.
     since: u64,
-    /// The period in which the next leader may be busy syncing its log, starting at its first message in this view.
-    leader_sync_period: Range<u64>,
+    /// How long this replica's last save took.
+    save_ns: u64,
     announce_at: u64,
     /// When the lease grant ends, if the vote waits for that (L12).
     vote_at: u64,
@@ -87,15 +84,8 @@ impl Election {
         self.timeout_at = self.timeout_at.max(ctx.now + ctx.config.view_change_timeout_ns);
     }
 
-    /// Estimates how long the remaining disk syncs will take, from the time elapsed so far. A replica neither
-    /// sends nor receives while it syncs (D3).
-    fn sync_time(&self, ctx: &Context) -> u64 {
-        let elapsed = if ctx.planted(PlantedBug::ViewTimerRunsDuringSync) {
-            0
-        } else {
-            ctx.now.saturating_sub(self.since)
-        };
-        (REMAINING_SYNCS * elapsed).min(SYNC_TIMEOUTS_MAX * ctx.config.view_change_timeout_ns)
+    fn awaits_leader_sync(&self, ctx: &Context) -> bool {
+        ctx.now < self.since + SYNC_PATIENCE * self.save_ns.min(ctx.config.view_change_timeout_ns)
     }
 }
 
@@ -218,7 +208,7 @@ impl<M: StateMachine> Replica<M> {
             start: None,
             stalled_fetch: None,
             since,
-            leader_sync_period: 0..0,
+            save_ns: election.save_ns,
             announce_at: ctx.now + ctx.config.resend_ns,
             vote_at: if grant.has_expired(ctx) { NEVER } else { grant.until() },
             timeout_at: since + (ctx.config.view_change_timeout_ns << election.attempts.min(3)),
@@ -283,12 +273,13 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Records the end of a disk sync, whose duration does not count towards the view change timeout.
-    pub(crate) fn on_saved(&mut self, now: u64) {
-        if !self.ctx.planted(PlantedBug::ViewTimerRunsDuringSync) {
-            self.election.timeout_at += now.saturating_sub(self.ctx.now);
-        }
+    /// Records the end of a save that has held up all actions for `save_ns`. That time does not count towards the view change timeout.
+    pub(crate) fn on_saved(&mut self, now: u64, save_ns: u64) {
         self.ctx.advance(now);
+        if !self.ctx.planted(PlantedBug::ViewTimerRunsDuringSync) {
+            self.election.timeout_at += save_ns;
+            self.election.save_ns = save_ns;
+        }
     }
 
     pub(super) fn on_start_view_change(&mut self, from: ReplicaId, view: View) {
@@ -300,14 +291,9 @@ impl<M: StateMachine> Replica<M> {
             Ordering::Equal if self.is_changing_view() => {
                 let is_first = std::mem::replace(&mut self.peers[from].activity.waiting_at, now) == NEVER;
                 if from == self.state.leader() {
-                    let election = &mut self.election;
-                    if is_first {
-                        election.leader_sync_period = now..now + election.sync_time(&self.ctx);
-                    } else if now
-                        >= election.leader_sync_period.start + self.ctx.config.view_change_timeout_ns
-                    {
-                        // A leader that keeps announcing is not syncing.
-                        election.leader_sync_period.end = now;
+                    if is_first && !self.ctx.planted(PlantedBug::ViewTimerRunsDuringSync) {
+                        // The next leader has only now saved the view, and needs time to collect the votes.
+                        self.election.extend_timeout(&self.ctx);
                     }
                     // Resend the vote, because the next leader may have received it before entering the view.
                     self.send_vote();
@@ -491,10 +477,7 @@ impl<M: StateMachine> Replica<M> {
         }
         self.open_gate();
         if self.state.is_leader() {
-            self.start_view(
-                start,
-                if self.ctx.config.durable { self.election.sync_time(&self.ctx) } else { 0 },
-            );
+            self.start_view(start);
         } else {
             self.on_commit(self.state.view(), start.commit);
         }
@@ -571,8 +554,8 @@ impl<M: StateMachine> Replica<M> {
         };
         let waiting =
             peers.matching(|peer| ctx.is_within(peer.activity.waiting_at, window)).with(ctx.config.me);
-        let may_start =
-            (election.is_decided() && !state.is_own_view()) || ctx.now < election.leader_sync_period.end;
+        let may_start = (election.is_decided() && !state.is_own_view())
+            || peers[state.leader()].is_syncing(ctx) && election.awaits_leader_sync(ctx);
         if !may_start && state.voters().is_quorum(waiting) && state.voters().has(ctx.config.me) {
             return self.start_view_change(self.state.next_view());
         }

@@ -23,11 +23,13 @@ mod reload;
 mod repair;
 mod room;
 mod run;
+mod saves;
 pub(super) mod shutdown;
 mod sleep;
 #[cfg(feature = "simulation")]
 mod slow_machine;
 pub(super) mod snapshots;
+mod space;
 pub(super) mod standby;
 mod status;
 mod tasks;
@@ -44,7 +46,7 @@ use std::time::Duration;
 
 use electrode::config::Acks;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
-use electrode::{Endpoint, WakePolicy};
+use electrode::{Endpoint, GateState, WakePolicy};
 
 use self::addresses::Addresses;
 use self::diagnostics::Diagnostics;
@@ -62,7 +64,6 @@ use self::persistence::{EventSink, Persistence};
 use self::read_cache::ReadCache;
 use self::reload::Reloader;
 use self::sleep::SleepPlanner;
-use self::snapshots::SnapshotError;
 use self::tasks::Tasks;
 pub(super) use self::tasks::{LocalState, Task};
 use self::timer::StepTimer;
@@ -186,7 +187,7 @@ impl Driver {
             group,
             mut endpoint,
             mut replica,
-            storage,
+            mut storage,
             files,
             pinned_log,
             state_dirs,
@@ -201,7 +202,8 @@ impl Driver {
         endpoint.wake_on(local.consumer.queue.doorbell.as_fd())?;
         replica.set_snapshot_staging(storage.snapshot_staging());
         let mut acks_early = endpoint.is_log_pinned() || !replica.config().durable;
-        if let Some(status) = storage.sync_status() {
+        let status = storage.poll()?;
+        if let Some(status) = status.sync {
             replica.on_sync_status(status);
             if !status.acks_early {
                 endpoint.set_acks(Acks::ByCaller, &mut |_| ())?;
@@ -216,6 +218,7 @@ impl Driver {
         let addresses = Addresses::new(&group);
         let mut reachability = Box::new(Reachability::new(random_id(), replica.config().second_ns()));
         reachability.set_addresses(addresses.advertised());
+        let busy_poll = endpoint.busy_poll_time();
         let mut driver = Self {
             addresses,
             reachability,
@@ -228,10 +231,10 @@ impl Driver {
             endpoint,
             bugs: replica.config().plants,
             peers: replica.peers(),
-            sleep: SleepPlanner::new(group.log_slots),
+            sleep: SleepPlanner::new(group.log_slots, busy_poll),
             cpu_yields: 0,
             unflushed_broadcasts: Vec::new(),
-            persistence: Persistence::new(storage, pinned_log, state_dirs, acks_early, &mut replica),
+            persistence: Persistence::new(storage, status, pinned_log, state_dirs, acks_early, &replica),
             encoder,
             background: Default::default(),
             inbox: Inbox::new(&group, replica.peers()),
@@ -273,12 +276,11 @@ impl Driver {
     }
 
     /// Polls the endpoint, storage, timers and local clients at the start of a step. Returns the number of
-    /// endpoint events, or `None` if a metadata write is still failing, as on a full disk.
+    /// endpoint events, or `None` while a save holds up the replica's actions.
     fn poll_inputs(&mut self) -> Result<Option<usize>, DriverError> {
-        if self.persistence.pending.is_some() {
-            self.execute_actions()?;
-            if self.persistence.pending.is_some() {
-                std::thread::sleep(Duration::from_nanos(self.replica.config().save_again_ns));
+        if !self.all_actions_executed() {
+            self.poll_saves()?;
+            if !self.all_actions_executed() {
                 return Ok(None);
             }
         }
@@ -290,7 +292,7 @@ impl Driver {
         self.poll_beacons()?;
         self.poll_admissions();
         self.poll_memory();
-        self.poll_volume();
+        self.poll_volume()?;
         self.poll_repair();
         self.poll_path_mtu()?;
         self.pacer.poll(&mut self.endpoint, &mut self.replica, &mut self.events);
@@ -307,7 +309,7 @@ impl Driver {
         let is_pending = self.endpoint.rounds_in_flight() > 0 || self.replica.is_storing();
         let events = if self.all_actions_executed() && is_pending { reply_to_committed(self)? } else { 0 };
         self.apply_sync_policy()?;
-        Ok(self.end_step(events).filter(|_| self.all_actions_executed()))
+        Ok(self.end_step(events)?.filter(|_| self.all_actions_executed()))
     }
 
     /// Returns the endpoint.
@@ -323,11 +325,6 @@ impl Driver {
     #[cfg(feature = "simulation")]
     pub(crate) fn replica_mut(&mut self) -> &mut Replica<Box<dyn StateMachine>> {
         &mut self.replica
-    }
-
-    /// Returns whether all of the replica's actions were executed. A full disk can block them.
-    pub(crate) fn all_actions_executed(&self) -> bool {
-        self.persistence.pending.is_none()
     }
 
     /// Passes all of the replica's events and actions to `observer`.
@@ -405,19 +402,27 @@ impl Driver {
     fn publish(&mut self) {
         if let Some(local) = &mut self.local {
             // Publish the status first, so that a caller never sees a status that is older than its response.
-            local.status.iter_mut().for_each(|status| status.publish(&self.replica));
+            // A role counts only once it is saved.
+            let is_settled = !self.persistence.saves.is_blocked() || !self.replica.is_normal();
+            local.status.iter_mut().filter(|_| is_settled).for_each(|status| status.publish(&self.replica));
             local.transport.publish(self.replica.has_full_volumes(), self.replica.protocol_version());
             local.flush();
         }
     }
 
-    fn end_step(&mut self, events: usize) -> Option<(Duration, WakePolicy)> {
-        self.persistence.end_step(&self.replica, self.timer.start_ns);
+    fn end_step(&mut self, events: usize) -> Result<Option<(Duration, WakePolicy)>, DriverError> {
+        self.persistence.end_step(&self.replica, self.timer.start_ns)?;
         self.publish();
+        if !self.all_actions_executed() {
+            return Ok(self.sleep_during_save());
+        }
         let retry_at = self.local.as_ref().and_then(Local::deadline);
-        self.sleep
-            .plan(&self.endpoint, &self.replica, &self.persistence, events, retry_at)
-            .filter(|_| !self.has_work() && !self.persistence.has_unhandled_sync())
+        let sleep = self.sleep.plan(&mut self.endpoint, &self.replica, &self.persistence, events, retry_at);
+        Ok(sleep.filter(|_| !self.has_work() && !self.persistence.has_unhandled_sync()))
+    }
+
+    fn sleep_during_save(&self) -> Option<(Duration, WakePolicy)> {
+        (!self.has_work()).then(|| (self.save_poll_interval(), WakePolicy::Eager))
     }
 
     fn poll(&mut self) -> Result<usize, DriverError> {
@@ -431,49 +436,28 @@ impl Driver {
         self.diagnostics.check_network(&self.endpoint, &self.replica, &mut self.events);
         self.diagnostics.check_replica(&self.replica, &mut self.events);
         self.diagnostics.check_transfer(now, self.replica.transfer(), &mut self.events);
-        let events = self.take_events(now, POLL_BUDGET)?;
+        // The leader's own sync may complete a quorum, which the endpoint then reports at once.
         self.poll_storage(now)?;
         self.persistence.mark_sync_handled();
-        let failure = match self.encoder.poll() {
-            Some(Ok((op, stream))) => {
-                self.replica.on_snapshot_stream(now, op, stream);
-                None
-            }
-            other => other.and_then(Result::err),
-        };
+        let events = self.take_events(now, POLL_BUDGET)?;
+        match self.encoder.poll() {
+            Some(Ok((op, stream))) => self.replica.on_snapshot_stream(now, op, stream),
+            Some(Err(reason)) => self.on_snapshot_failed(now, reason),
+            None => {}
+        }
         self.background.poll(&mut self.replica, &mut self.events, now);
         if let Some(warning) = self.trial_restore.as_ref().and_then(TrialRestore::take_warning) {
             self.events.warn(warning);
-        }
-        if self.persistence.storage.take_snapshot_overflow() {
-            self.replica.on_snapshot_discarded();
-            self.persistence.has_snapshot_overflow = true;
-            self.persistence.snapshots.fail_requests(&SnapshotError::NoSpace);
-        }
-        if let Some(reason) = failure.or_else(|| self.persistence.storage.snapshot_failure()) {
-            self.replica.on_snapshot_fault(now, None);
-            self.events.warn(&format!(
-                "cannot create a snapshot: {reason}; this replica cannot serve state transfers or compact \
-                 its log on disk"
-            ));
-            self.persistence.snapshots.fail_requests(&SnapshotError::Failed(reason));
         }
         Ok(events)
     }
 
     /// Passes the kernel's events, and at most `datagrams` datagrams, to the replica.
     fn take_events(&mut self, now: u64, datagrams: usize) -> Result<usize, DriverError> {
-        self.replica.set_unlinked_files(self.has_unlinked_files());
+        self.poll_log_space();
         let Self { endpoint, replica, inbox, persistence, events, local, .. } = self;
-        let mut sink = EventSink {
-            replica,
-            storage: &mut *persistence.storage,
-            inbox,
-            events,
-            local: local.as_mut(),
-            now,
-            result: Ok(()),
-        };
+        let mut sink =
+            EventSink { replica, persistence, inbox, events, local: local.as_mut(), now, result: Ok(()) };
         let polled = endpoint.elec_poll_message(datagrams, &mut |event| sink.dispatch(&event));
         sink.result?;
         self.inbox.retries.drain(..).for_each(|client| self.endpoint.report_client_retry(client));
@@ -484,19 +468,13 @@ impl Driver {
         Ok(polled?)
     }
 
-    fn poll_storage(&mut self, now: u64) -> Result<(), DriverError> {
-        if let Some(durable) = self.persistence.poll(&mut self.replica, now)? {
-            self.diagnostics.check_disk(now, durable, self.replica.is_storing(), &mut self.events);
-        }
-        Ok(())
-    }
-
     fn tick(&mut self) {
         let now = self.endpoint.now_ns();
         // U9: the kernel may have received packets from the leader that this process has not seen.
         self.replica.on_leader_heard(self.endpoint.last_leader_ns());
         if self.replica.next_deadline().is_some_and(|at| at <= now) {
             self.count_acks();
+            self.replica.set_misses_voters(!self.unreached_voters().is_empty());
             self.replica.on_tick(now);
         }
         self.serve_reads();
@@ -504,7 +482,8 @@ impl Driver {
 
     /// Updates a leader with the peers' match indexes.
     fn count_acks(&mut self) {
-        if self.replica.is_leading() {
+        // Until the gate opens, the endpoint has the match indexes of an earlier view.
+        if self.replica.is_leading() && self.endpoint.gate().state() == GateState::Lead {
             self.replica.on_acks(self.timer.start_ns, self.peers, |peer| self.endpoint.acked(peer));
         }
     }
@@ -527,12 +506,13 @@ impl Driver {
 /// Implements [`Driver::step`]. Another thread may take steps while `host` runs application code.
 fn step<H: Host>(host: &mut H) -> Result<Option<(Duration, WakePolicy)>, H::Error> {
     let Some(mut events) = host.driver().poll_inputs()? else {
-        // The disk is blocked, but local reads do not need it, so they still run.
-        return run_work(host).map(|_| None);
+        // Local reads do not need the disk, so they run even if a save keeps failing.
+        run_work(host)?;
+        return Ok(host.driver().sleep_during_save());
     };
     work_and_send(host)?;
     let driver = host.driver();
-    if driver.persistence.storage.sync_status().is_some() {
+    if driver.persistence.status.sync.is_some() && driver.all_actions_executed() {
         // Writes the log while the acks are in flight.
         driver.poll_storage(driver.endpoint.now_ns())?;
     }
@@ -547,9 +527,11 @@ fn step<H: Host>(host: &mut H) -> Result<Option<(Duration, WakePolicy)>, H::Erro
         driver.read_cache.update(&mut driver.endpoint, &mut driver.replica, driver.timer.start_ns);
     }
     driver.apply_sync_policy()?;
-    driver.serve_status_requests()?;
-    driver.serve_monitor()?;
-    Ok(driver.end_step(events))
+    if driver.all_actions_executed() {
+        driver.serve_status_requests()?;
+        driver.serve_monitor()?;
+    }
+    Ok(driver.end_step(events)?)
 }
 
 /// Replies to the requests that already have a quorum, without polling the socket. Returns the number of events.

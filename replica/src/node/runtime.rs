@@ -162,6 +162,9 @@ impl Control {
 
     /// Executes queued commands. Returns the maximum sleep after the next step, or `None` to stop.
     pub(crate) fn poll(&mut self, driver: &mut Driver) -> Option<Duration> {
+        if driver.is_saving() {
+            return Some(Duration::MAX);
+        }
         let mut count = 0;
         for command in self.commands.try_iter().take(COMMANDS_PER_STEP_MAX) {
             count += 1;

@@ -44,6 +44,10 @@ pub enum Case {
     RequestedSnapshot,
     /// A typed client refuses a group that runs another application.
     RefusedApplication,
+    /// The power fails while a leader has committed more than it has synced.
+    PowerCutAheadOfLeaderSync,
+    /// An election needs a follower whose saves outlast all timeouts.
+    ElectionWithSlowFollower,
     /// A state transfer replaces a state machine's lost files before the next probe.
     TransferOverLostFiles,
 }

@@ -120,7 +120,7 @@ impl Environment for SimEnvironment {
         let segment_bytes =
             if lock(&shared).profile.has_operator { OPERATOR_SEGMENT_BYTES } else { SEGMENT_BYTES };
         let open = || settings.open_simulated(files, pinned, entropy, bugs, segment_bytes);
-        let (opened, stepper) = write_files(&shared, node, "opening the directory", open)?;
+        let (opened, stepper) = write_files(&shared, node, ("opening the directory", true), open)?;
 
         let mut world = lock(&shared);
         if settings.if_empty == IfEmpty::New && !opened.is_first_start {
@@ -136,13 +136,8 @@ impl Environment for SimEnvironment {
         world.check_start(node, &opened);
         let stages_snapshots = world.restores_inline();
         drop(world);
-        let storage = Box::new(WatchedStorage {
-            shared,
-            node,
-            inner: opened.storage,
-            stages_snapshots,
-            completions: [].into(),
-        });
+        let storage =
+            Box::new(WatchedStorage { shared, node, inner: opened.storage, stages_snapshots, save: None });
         Ok(storage::Opened { storage, ..opened })
     }
 

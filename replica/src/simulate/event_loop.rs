@@ -140,7 +140,7 @@ impl World {
             return false;
         }
         machine.wake_at = u64::MAX;
-        let at = machine.paused_until.max(machine.syncing_until).max(machine.clock.halted_until());
+        let at = machine.paused_until.max(machine.clock.halted_until());
         if at > self.now {
             self.wake(node, at);
             return false;

@@ -132,6 +132,8 @@ pub struct FaultProfile {
     pub restore_every_ns: u64,
     /// A disk is full for a while.
     pub full_every_ns: u64,
+    /// The disks of one host or of all become slow, uneven or quick again, or stall.
+    pub slow_disk_every_ns: u64,
     /// A member is promoted or demoted.
     pub vote_every_ns: u64,
     /// Clients use `WATCH` before incrementing a key, which 0.1.0 does not support.
@@ -259,6 +261,7 @@ impl FaultProfile {
             forge: pick(rng, &[0, 200, 30]),
             partition_every_ns: interval(rng, &[30, 120]),
             clog_every_ns: interval(rng, &[30, 120]),
+            slow_disk_every_ns: interval(rare_rng, &[30, 120]),
             kill_every_ns: interval(rng, &[60, 150, 400]),
             power_loss_every_ns: interval(rng, &[150, 400]),
             stop_every_ns: interval(rng, &[30, 120]),

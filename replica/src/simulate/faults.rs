@@ -39,6 +39,7 @@ impl World {
             Fault::Restore => self.profile.restore_every_ns,
             Fault::DiskFull => self.profile.full_every_ns,
             Fault::VoterChange => self.profile.vote_every_ns,
+            Fault::SlowDisk => self.profile.slow_disk_every_ns,
         };
         if mean_interval > 0 {
             let at = self.draw_time(mean_interval);
@@ -90,6 +91,7 @@ impl World {
                     self.cut_power(node);
                 }
             }
+            Fault::SlowDisk => self.change_disks(node),
             Fault::Playback => self.replay_random_link(node),
             Fault::VoterChange => self.toggle_voter(node),
             Fault::Restore => self.back_up_or_restore(node),
@@ -285,6 +287,7 @@ impl World {
             let machine = &mut self.nodes[node];
             machine.paused_until = 0;
             machine.full_until = 0;
+            machine.disk = Default::default();
             if machine.kill_countdown.is_some_and(|remaining| remaining > 0)
                 && machine.restart == RestartMode::Normal
             {

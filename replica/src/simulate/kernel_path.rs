@@ -251,6 +251,10 @@ impl FastPath for SimKernel {
         words::op_in_epoch(word, if ignores_epoch { Epoch(0) } else { epoch })
     }
 
+    fn add_own_ack(&mut self, op: OpNumber, me: ReplicaId) {
+        self.step("adding the own ack", |kernel| kernel.round_mut(op).vote |= 1 << me.0);
+    }
+
     fn votes(&self, epoch: Epoch, op: OpNumber) -> ReplicaSet {
         let ack_word = self.atomic(|kernel| kernel.round_mut(op).vote);
         if words::ack_word_is_for(ack_word, epoch, op) {

@@ -102,6 +102,15 @@ pub(super) enum Background {
     Housekeeping,
 }
 
+/// How much longer than usual the syncs of a host take.
+#[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct SlowDisk {
+    /// Each sync draws its delay from this range.
+    pub delay_ns: (u64, u64),
+    /// No sync ends before this time.
+    pub stalled_until: u64,
+}
+
 /// What a process has done since the operator's checks last looked.
 #[derive(Debug, Default)]
 pub(super) struct Output {
@@ -172,12 +181,11 @@ pub(super) struct Machine {
     pub background_due: [Option<u64>; 3],
     /// The disk rejects writes until this time.
     pub full_until: u64,
-    /// The delay that a scenario adds to each log sync or, in `memory` mode, to each save of the view.
-    pub sync_delay_ns: u64,
-    /// How much later the process learns that its log is durable. Unlike `sync_delay_ns`, it also holds for a
-    /// batch that arrives during a sync.
-    pub completion_delay_ns: u64,
-    pub is_saving: bool,
+    pub disk: SlowDisk,
+    /// When the save that the process has started ends.
+    pub save_ends_at: Option<u64>,
+    /// The number of commands that were queued when the running sync of the log began.
+    pub syncing_commands: u64,
     pub backup: Option<VolumeBackup>,
     /// The key rotation step that the process uses, and the one that it has last read.
     pub key_step: u32,
@@ -216,8 +224,6 @@ pub(super) struct Machine {
     pub kill_pending: bool,
     /// The process is paused until this time.
     pub paused_until: u64,
-    /// The driver's thread runs a log sync until this time, and takes no step.
-    pub syncing_until: u64,
     /// The process has asked the programs to wake it.
     pub doorbell_armed: bool,
     /// A program has signalled a wake-up.
@@ -274,15 +280,14 @@ impl Machine {
             lost_power: false,
             awaits_operator: false,
             full_until: 0,
-            sync_delay_ns: 0,
-            completion_delay_ns: 0,
-            is_saving: false,
+            disk: SlowDisk::default(),
+            save_ends_at: None,
+            syncing_commands: 0,
             incarnation: 0,
             kill_countdown: None,
             stopping_since: None,
             kill_pending: false,
             paused_until: 0,
-            syncing_until: 0,
             doorbell_armed: false,
             doorbell_rung: false,
             wake_generation: 0,
@@ -302,7 +307,7 @@ impl Machine {
     /// Takes the files away from the current process, as its death does.
     pub(super) fn close_files(&mut self) {
         self.volume.files = self.volume.files.after_crash();
-        (self.stepper, self.background_due, self.syncing_until) = Default::default();
+        (self.stepper, self.background_due, self.save_ends_at) = Default::default();
     }
 
     /// Stops the kernel programs at once, and discards their pinned log.

@@ -342,12 +342,14 @@ fn step_driver(shared: &Shared, node: usize, mut driver: Box<Driver>) {
             if driver.replica().has_full_volumes() {
                 world.clients.all.iter_mut().for_each(|client| client.met_full_volumes = true);
             }
-            let machine = &mut world.nodes[node];
+            let (machine, reads_socket) = (&mut world.nodes[node], driver.all_actions_executed());
             (machine.process, machine.control) = (Process::Asleep(driver), Some(control));
             machine.key_step = machine.key_step_read;
-            let awake = machine.doorbell_rung || !machine.inbox.is_empty();
+            let awake = reads_socket && (machine.doorbell_rung || !machine.inbox.is_empty());
+            let save_ends_at = machine.save_ends_at.unwrap_or(u64::MAX);
             let pause = world.rng.u64(2 * US..20 * US);
             let sleep = (sleep * 1000).div_ceil(world.profile.clock_rate(node));
+            let sleep = sleep.min(save_ends_at.saturating_sub(world.now));
             let at = world.now + if awake { pause } else { sleep.max(pause) };
             world.wake(node, at);
             world.schedule_background(node);

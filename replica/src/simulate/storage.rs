@@ -1,31 +1,31 @@
 //! Runs the production storage over simulated files: its calls take time and can be interrupted, and events do
 //! the work of its background threads.
 
-use std::collections::VecDeque;
 use std::io::{Read, Take};
 use std::os::fd::BorrowedFd;
 
-use bytes::Bytes;
-use electrode::types::{OpNumber, ReplicaId, View};
+use electrode::types::OpNumber;
 
 use super::effect::{die, effect, pass_time};
-use super::machine::Background;
+use super::fault_profile::MS;
+use super::machine::{Background, SlowDisk};
 use super::volume::Confirmed;
 use super::world::{Shared, SimEvent, World, lock};
-use crate::core::snapshot::{Snapshot, Staging};
+use crate::core::snapshot::Staging;
 use crate::core::stored_batches::StoredBatches;
-use crate::core::{ReplicaMeta, log::LogEntry};
-use crate::storage::disk::{LogSpace, SHORT_WRITE_TIME_MAX};
+use crate::storage::disk::LogSpace;
 use crate::storage::files::Fault;
-use crate::storage::{
-    Durability, HistoryRecord, Progress, ShortWrite, Storage, StorageError, SyncPolicy, SyncStatus,
-};
+use crate::storage::{Completion, Durability, Request, Save, ShortWrite, Status, Storage, StorageError};
+
+/// A save syncs the log, a file and its directory.
+const SYNCS_PER_SAVE: usize = 3;
 
 impl World {
     /// Schedules the completion of the background work that the storage has now.
     pub(super) fn schedule_background(&mut self, node: usize) {
         let Some(stepper) = &self.nodes[node].stepper else { return };
         let ((has_writes, has_housekeeping), now) = (stepper.has_work(), self.now);
+        let queued = stepper.queued();
         let has_writer = self.profile.durability == Durability::Disk;
         let due = [
             (Background::Write, (has_writes && has_writer).then_some(now)),
@@ -33,24 +33,44 @@ impl World {
             (Background::Housekeeping, has_housekeeping.then_some(now)),
         ];
         for (work, due_at) in due {
-            let machine = &mut self.nodes[node];
-            let scheduled = &mut machine.background_due[work as usize];
+            let scheduled = &mut self.nodes[node].background_due[work as usize];
             let Some(due_at) = due_at.filter(|at| scheduled.is_none_or(|earlier| *at < earlier)) else {
                 continue;
             };
             *scheduled = Some(due_at);
-            let encode_ns = if work == Background::Housekeeping { self.profile.encode_ns_max } else { 0 };
-            let duration = machine.sync_delay_ns + self.rng.u64(1..=self.profile.fsync_ns_max + encode_ns);
-            let start = machine.starts;
-            // The run loop does a short write itself, unless reads or slow calls make it leave that to the storage's
-            // thread. Half of the processes do.
-            let is_short =
-                work == Background::Write && u128::from(duration) <= SHORT_WRITE_TIME_MAX.as_nanos();
-            if is_short && (start as usize + node).is_multiple_of(2) && self.scenario.is_none() {
-                machine.syncing_until = due_at + duration;
+            if work == Background::Write {
+                self.nodes[node].syncing_commands = queued;
             }
-            self.schedule(due_at + duration, SimEvent::Background { node, start, work, due_at });
+            let encode_ns = if work == Background::Housekeeping { self.profile.encode_ns_max } else { 0 };
+            let (end, start) = (self.draw_sync_end(node, due_at, 1, encode_ns), self.nodes[node].starts);
+            self.schedule(end, SimEvent::Background { node, start, work, due_at });
         }
+    }
+
+    /// Makes the disks of one host or of all slow, uneven or quick again, or stalls them.
+    pub(super) fn change_disks(&mut self, node: usize) {
+        let ns = self.rng.u64(MS..100 * MS) >> self.rng.u8(..4);
+        let disk = match self.rng.u8(..6) {
+            0 => SlowDisk { delay_ns: (ns / 4, ns / 4), stalled_until: 0 },
+            1 => SlowDisk { delay_ns: (0, ns / 4), stalled_until: 0 },
+            2 | 3 => SlowDisk { delay_ns: (0, 0), stalled_until: self.now + ns },
+            _ => SlowDisk::default(),
+        };
+        let hosts = if disk == SlowDisk::default() || self.rng.u8(..4) == 0 {
+            0..self.nodes.len()
+        } else {
+            node..node + 1
+        };
+        trace!(self, "the disks of {hosts:?} are now {disk:?}");
+        self.nodes[hosts].iter_mut().for_each(|machine| machine.disk = disk);
+    }
+
+    /// Draws the end of `syncs` consecutive syncs, and of other work that takes up to `work_ns`.
+    fn draw_sync_end(&mut self, node: usize, start: u64, syncs: usize, work_ns: u64) -> u64 {
+        let SlowDisk { delay_ns: (least, most), stalled_until } = self.nodes[node].disk;
+        let delay_ns: u64 =
+            (0..syncs).map(|_| if least < most { self.rng.u64(least..=most) } else { least }).sum();
+        (start + delay_ns + self.rng.u64(1..=self.profile.fsync_ns_max + work_ns)).max(stalled_until)
     }
 
     /// Completes the work that was due at `due_at`, unless other work has superseded it.
@@ -60,7 +80,7 @@ impl World {
         let Some(stepper) = machine.stepper.as_ref().filter(|_| is_current) else { return };
         machine.volume.files.set_full(now < machine.full_until);
         match work {
-            Background::Write => _ = stepper.write(),
+            Background::Write => stepper.write_until(machine.syncing_commands),
             Background::Sync => stepper.sync_if_due(),
             Background::Housekeeping => _ = stepper.run_housekeeping(),
         }
@@ -69,11 +89,11 @@ impl World {
     }
 }
 
-/// Makes a call that writes files. The process may die before, during or after it.
+/// Makes a call that writes files. The process may die before, during or after it. If it `blocks`, time passes meanwhile.
 pub(super) fn write_files<T>(
     shared: &Shared,
     node: usize,
-    label: &'static str,
+    (label, blocks): (&'static str, bool),
     write: impl FnOnce() -> Result<T, StorageError>,
 ) -> Result<T, StorageError> {
     let mut world = lock(shared);
@@ -87,7 +107,9 @@ pub(super) fn write_files<T>(
     } else {
         drop(world);
         effect(shared, node, label);
-        pass_time(shared, node, max_ns);
+        if blocks {
+            pass_time(shared, node, max_ns);
+        }
     }
     let written = access_files(shared, node, write);
     if dies_during_call {
@@ -122,106 +144,66 @@ pub(super) struct WatchedStorage {
     pub inner: Box<dyn Storage>,
     /// Whether incoming snapshots go to a file as they arrive. A restore thread must not write files, because no seed controls it.
     pub stages_snapshots: bool,
-    /// The durable ops of a slow disk, each with the time from which the process sees it.
-    pub completions: VecDeque<(u64, OpNumber)>,
+    /// The save that is running, and when it ends.
+    pub save: Option<(Save, u64)>,
+}
+
+impl Confirmed {
+    fn add(&mut self, save: Save) {
+        match save {
+            Save::Views { view, last_normal_view } => self.views = Some((view, last_normal_view)),
+            Save::Member(peer, storage_id) => {
+                let ids = &mut self.peer_storage_ids;
+                ids.resize(ids.len().max(peer.index() + 1), 0);
+                ids[peer.index()] = storage_id;
+            }
+            Save::Meta(meta) => self.meta = *meta,
+            Save::Log { keep, snapshot, entries, .. } => {
+                let end: OpNumber =
+                    entries.last().map(|entry| entry.last).max(snapshot.map(|(op, _)| op)).unwrap_or(keep);
+                (self.durable, self.ack_limit) = (end, self.ack_limit.map(|_| end));
+            }
+        }
+    }
 }
 
 impl WatchedStorage {
-    fn write(
-        &mut self,
-        label: &'static str,
-        write: impl FnOnce(&mut dyn Storage) -> Result<(), StorageError>,
-        confirm: impl FnOnce(&mut Confirmed),
-    ) -> Result<(), StorageError> {
-        write_files(&self.shared, self.node, label, || write(&mut *self.inner))?;
-        confirm(&mut lock(&self.shared).nodes[self.node].volume.confirmed);
+    fn write(&mut self, save: Save, blocks: bool) -> Result<(), StorageError> {
+        let label = match save {
+            Save::Views { .. } => "saving the state",
+            Save::Member(..) => "saving a peer's storage ID",
+            Save::Meta(_) => "saving the identity",
+            Save::Log { .. } => "installing a log",
+        };
+        write_files(&self.shared, self.node, (label, blocks), || self.inner.save(save.clone()))?;
+        lock(&self.shared).nodes[self.node].volume.confirmed.add(save);
         effect(&self.shared, self.node, "the end of a write");
         Ok(())
     }
-
-    /// Models a slow save in `memory` mode as a temporarily full disk. Steps take no virtual time, but the
-    /// replica does nothing else until its view is saved.
-    fn delay_save(&self) {
-        let mut world = lock(&self.shared);
-        let (now, memory_only) = (world.now, world.memory_only());
-        let machine = &mut world.nodes[self.node];
-        if memory_only && machine.sync_delay_ns > 0 && !std::mem::replace(&mut machine.is_saving, true) {
-            machine.full_until = now + machine.sync_delay_ns;
-        }
-    }
-
-    /// Returns the last op whose completion has reached the process.
-    fn delay_completion(&mut self, durable: OpNumber) -> OpNumber {
-        let mut world = lock(&self.shared);
-        let (now, delay_ns) = (world.now, world.nodes[self.node].completion_delay_ns);
-        if self.completions.back().is_none_or(|(_, op)| *op != durable) {
-            self.completions.push_back((now + delay_ns, durable));
-        }
-        while let Some(&(at, _)) = self.completions.get(1) {
-            if at > now && delay_ns > 0 {
-                world.wake(self.node, at);
-                break;
-            }
-            self.completions.pop_front();
-        }
-        self.completions[0].1
-    }
-
-    fn confirm_progress(&self, progress: Option<Progress>) {
-        let mut world = lock(&self.shared);
-        let confirmed = &mut world.nodes[self.node].volume.confirmed;
-        confirmed.durable = progress.map_or(confirmed.durable, |progress| progress.durable);
-        confirmed.ack_limit =
-            self.inner.sync_status().filter(|status| status.is_power_safe).map(|status| status.synced);
-    }
 }
 
-// A default would silently replace a part of the production storage.
-#[deny(clippy::missing_trait_methods)]
 impl Storage for WatchedStorage {
-    fn save_state(&mut self, view: View, last_normal_view: View) -> Result<(), StorageError> {
-        self.delay_save();
-        self.write(
-            "saving the state",
-            |storage| storage.save_state(view, last_normal_view),
-            |confirmed| confirmed.views = Some((view, last_normal_view)),
-        )?;
-        lock(&self.shared).nodes[self.node].is_saving = false;
-        Ok(())
-    }
-
-    fn save_member(&mut self, peer: ReplicaId, storage_id: u32) -> Result<(), StorageError> {
-        let confirm = |Confirmed { peer_storage_ids: ids, .. }: &mut Confirmed| {
-            ids.resize(ids.len().max(peer.index() + 1), 0);
-            ids[peer.index()] = storage_id;
-        };
-        self.write("saving a peer's storage ID", |storage| storage.save_member(peer, storage_id), confirm)
-    }
-
-    fn save_meta(&mut self, meta: &ReplicaMeta) -> Result<(), StorageError> {
-        self.write(
-            "saving the identity",
-            |storage| storage.save_meta(meta),
-            |confirmed| confirmed.meta = meta.clone(),
-        )
-    }
-
-    fn save_history(&mut self, record: &HistoryRecord, sync: bool) {
-        self.inner.save_history(record, sync);
-    }
-
-    /// `World::schedule_background` models short writes, because they must take virtual time.
-    fn short_write(&self) -> Option<ShortWrite> {
-        None
-    }
-
-    fn log_syncs(&self) -> u64 {
-        self.inner.log_syncs()
-    }
-
-    fn enqueue(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
-        effect(&self.shared, self.node, "appending");
-        access_files(&self.shared, self.node, || self.inner.enqueue(entry))
+    fn submit(&mut self, request: Request) -> Result<(), StorageError> {
+        let (shared, node) = (&self.shared, self.node);
+        match request {
+            Request::Save(Save::Log { .. }) if lock(shared).memory_only() => {}
+            Request::Save(save) => {
+                let mut world = lock(shared);
+                let now = world.now;
+                let end = world.draw_sync_end(node, now, SYNCS_PER_SAVE, 0);
+                (self.save, world.nodes[node].save_ends_at) = (Some((save, end)), Some(end));
+                return Ok(());
+            }
+            Request::Append(_) => effect(shared, node, "appending"),
+            Request::SyncPolicy(_) => effect(shared, node, "changing the sync policy"),
+            Request::Snapshot(ref snapshot) => {
+                effect(shared, node, "storing a snapshot");
+                // Record the commit now, because the process may die after writing the snapshot but before announcing the commit.
+                lock(shared).check_commit(node, snapshot.op());
+            }
+            Request::History(..) | Request::SpaceLow(_) => {}
+        }
+        access_files(shared, node, || self.inner.submit(request))
     }
 
     fn start_writing(&mut self) {
@@ -229,23 +211,36 @@ impl Storage for WatchedStorage {
         lock(&self.shared).schedule_background(self.node);
     }
 
-    fn install(
-        &mut self,
-        view: View,
-        keep: OpNumber,
-        snapshot: Option<(OpNumber, Bytes)>,
-        entries: &[LogEntry],
-    ) -> Result<(), StorageError> {
-        self.completions.clear();
-        if lock(&self.shared).memory_only() {
-            return self.inner.install(view, keep, snapshot, entries);
+    fn short_write(&self) -> Option<ShortWrite> {
+        None
+    }
+
+    fn poll(&mut self) -> Result<Status, StorageError> {
+        let status = access_files(&self.shared, self.node, || self.inner.poll())?;
+        let machine = &mut lock(&self.shared).nodes[self.node];
+        machine.volume.confirmed.durable = status.durable;
+        machine.volume.confirmed.ack_limit =
+            status.sync.filter(|sync| sync.is_power_safe).map(|sync| sync.synced);
+        Ok(status)
+    }
+
+    fn next_completion(&mut self) -> Option<Completion> {
+        let mut world = lock(&self.shared);
+        let due = self.save.take_if(|(_, end)| world.now >= *end);
+        world.nodes[self.node].save_ends_at = self.save.as_ref().map(|(_, end)| *end);
+        drop(world);
+        match due {
+            Some((save, _)) => Some(Completion::Saved(self.write(save, false))),
+            None => self.inner.next_completion(),
         }
-        let end =
-            entries.last().map(|entry| entry.last).max(snapshot.as_ref().map(|(op, _)| *op)).unwrap_or(keep);
-        let confirm = |confirmed: &mut Confirmed| {
-            (confirmed.durable, confirmed.ack_limit) = (end, confirmed.ack_limit.map(|_| end));
-        };
-        self.write("installing a log", |storage| storage.install(view, keep, snapshot, entries), confirm)
+    }
+
+    fn fd(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
+
+    fn save(&mut self, save: Save) -> Result<(), StorageError> {
+        self.write(save, true)
     }
 
     fn open_snapshot(&mut self) -> Result<Option<Take<Box<dyn Read>>>, StorageError> {
@@ -256,68 +251,16 @@ impl Storage for WatchedStorage {
         self.inner.stored_batches()
     }
 
-    fn snapshot_staging(&self) -> Staging {
-        if self.stages_snapshots { self.inner.snapshot_staging() } else { Staging::default() }
-    }
-
-    fn write_snapshot(&mut self, snapshot: Box<Snapshot>) -> Result<(), StorageError> {
-        effect(&self.shared, self.node, "storing a snapshot");
-        // Record the commit now, because the process may die after writing the snapshot but before announcing the commit.
-        lock(&self.shared).check_commit(self.node, snapshot.op());
-        self.inner.write_snapshot(snapshot)
-    }
-
-    fn snapshot_failure(&mut self) -> Option<String> {
-        self.inner.snapshot_failure()
-    }
-
-    fn take_snapshot_overflow(&mut self) -> bool {
-        self.inner.take_snapshot_overflow()
-    }
-
-    fn has_obsolete_files(&self) -> bool {
-        self.inner.has_obsolete_files()
-    }
-
     fn log_space(&self) -> Option<LogSpace> {
         self.inner.log_space()
     }
 
-    fn set_space_low(&mut self, is_low: bool) {
-        self.inner.set_space_low(is_low);
-    }
-
-    fn snapshot_bytes(&self) -> u64 {
-        self.inner.snapshot_bytes()
-    }
-
-    fn is_snapshot_premature(&self) -> bool {
-        self.inner.is_snapshot_premature()
-    }
-
-    fn poll(&mut self) -> Result<Progress, StorageError> {
-        let progress = access_files(&self.shared, self.node, || self.inner.poll())?;
-        self.confirm_progress(Some(progress));
-        Ok(Progress { durable: self.delay_completion(progress.durable), ..progress })
-    }
-
-    fn set_sync_policy(&mut self, policy: SyncPolicy) -> Result<(), StorageError> {
-        effect(&self.shared, self.node, "changing the sync policy");
-        access_files(&self.shared, self.node, || self.inner.set_sync_policy(policy))?;
-        self.confirm_progress(None);
-        Ok(())
-    }
-
-    fn sync_status(&self) -> Option<SyncStatus> {
-        self.inner.sync_status()
+    fn snapshot_staging(&self) -> Staging {
+        if self.stages_snapshots { self.inner.snapshot_staging() } else { Staging::default() }
     }
 
     fn end(&mut self) {
         effect(&self.shared, self.node, "closing the log");
         self.inner.end();
-    }
-
-    fn fd(&self) -> Option<BorrowedFd<'_>> {
-        None
     }
 }

@@ -132,10 +132,10 @@ impl Volume {
             Self::open(&volume.files, storage::Settings { if_empty: IfEmpty::New, ..settings })?;
         storage.append(&LogEntry { view, first: op, last: op, payload: payload.into() })?;
         for peer in (0..members as u8).map(ReplicaId).filter(|peer| *peer != settings.id) {
-            storage.save_member(peer, STORAGE_ID)?;
+            storage.save(storage::Save::Member(peer, STORAGE_ID))?;
         }
         meta.set_cluster_id(CLUSTER_ID);
-        storage.save_meta(&meta)?;
+        storage.save(storage::Save::Meta(meta.into()))?;
         storage.save_state(view, view)?;
         Ok(volume)
     }

@@ -109,6 +109,10 @@ impl FastPath for WatchedPath {
         self.inner.acked(epoch, peer)
     }
 
+    fn add_own_ack(&mut self, op: OpNumber, me: ReplicaId) {
+        self.call("adding the own ack", |path| path.add_own_ack(op, me));
+    }
+
     fn votes(&self, epoch: Epoch, op: OpNumber) -> ReplicaSet {
         self.inner.votes(epoch, op)
     }

@@ -95,10 +95,11 @@ pub(super) enum Fault {
     Restore,
     DiskFull,
     VoterChange,
+    SlowDisk,
 }
 
 impl Fault {
-    pub(super) const ALL: [Self; 11] = [
+    pub(super) const ALL: [Self; 12] = [
         Self::Partition,
         Self::Clog,
         Self::Kill,
@@ -110,6 +111,7 @@ impl Fault {
         Self::Restore,
         Self::DiskFull,
         Self::VoterChange,
+        Self::SlowDisk,
     ];
 }
 

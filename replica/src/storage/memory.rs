@@ -1,25 +1,46 @@
 //! The storage for durability `memory`, which persists only metadata. A restarted replica recovers its log from the others (D4).
 
-use std::os::fd::BorrowedFd;
-use std::sync::Arc;
+use std::io::{Read, Take};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::{Arc, Mutex};
 
-use bytes::Bytes;
-use electrode::types::{OpNumber, ReplicaId, View};
+use electrode::types::{ReplicaId, View};
 
 use super::disk::{self, Owner};
 use super::files::Files;
+use super::saving::Saving;
 use super::state_file::{StateFile, host_entropy};
-use super::{IfEmpty, Opened, Persisted, Progress, Storage, StorageError, ballast, meta_file};
+use super::{
+    Completion, IfEmpty, Opened, Persisted, Request, Save, ShortWrite, Status, Storage, StorageError,
+    ballast, meta_file,
+};
 use crate::core::ReplicaMeta;
 use crate::core::identity::Entropy;
-use crate::core::log::LogEntry;
-use crate::core::snapshot::{Snapshot, Staging};
+use crate::core::snapshot::Staging;
+use crate::core::stored_batches::StoredBatches;
+use crate::platform::EventFd;
 use crate::storage::Durability;
+use crate::util::lock;
+
+struct Directory {
+    files: Arc<dyn Files>,
+    state: Mutex<StateFile>,
+    saved: EventFd,
+}
+
+impl Directory {
+    fn save(&self, save: &Save) -> Result<(), StorageError> {
+        lock(&self.state).save_metadata(&*self.files, save)
+    }
+}
 
 /// Stores the metadata files if there is a directory, and discards the log and snapshots. A failed write can
 /// be retried, because each attempt writes a new file.
 pub(crate) struct MemoryStorage {
-    directory: Option<(Arc<dyn Files>, StateFile)>,
+    directory: Option<Arc<Directory>>,
+    saving: Saving<()>,
+    /// Whether a save that had nothing to write still has to be reported.
+    has_skipped_save: bool,
 }
 
 impl MemoryStorage {
@@ -41,7 +62,9 @@ impl MemoryStorage {
         let persisted = state.persisted().clone();
         let meta = meta_file::begin_incarnation(&*files, meta, last_incarnation, &persisted, entropy)?;
         ballast::create(&*files);
-        let storage = Self { directory: Some((files, state)) };
+        let saved = EventFd::new().map_err(StorageError::io("creating an eventfd for", files.path("")))?;
+        let directory = Some(Arc::new(Directory { files, state: state.into(), saved }));
+        let storage = Self { directory, saving: Saving::NONE, has_skipped_save: false };
         Ok(Opened::new(Box::new(storage), is_first_start, persisted, meta))
     }
 
@@ -62,53 +85,78 @@ impl MemoryStorage {
         let mut meta = ReplicaMeta::default();
         meta.record_incarnation(0, incarnation);
         meta.starts.record_start(entropy);
-        Opened::new(Box::new(Self { directory: None }), true, persisted, meta)
+        Opened::new(
+            Box::new(Self { directory: None, saving: Saving::NONE, has_skipped_save: false }),
+            true,
+            persisted,
+            meta,
+        )
     }
 }
 
 impl Storage for MemoryStorage {
-    fn save_state(&mut self, view: View, last_normal_view: View) -> Result<(), StorageError> {
-        let Some((files, state)) = &mut self.directory else { return Ok(()) };
-        state.save(&**files, view, last_normal_view)
-    }
-
-    fn save_member(&mut self, peer: ReplicaId, storage_id: u32) -> Result<(), StorageError> {
-        let Some((files, state)) = &mut self.directory else { return Ok(()) };
-        state.save_peer(&**files, peer, storage_id)
-    }
-
-    fn save_meta(&mut self, meta: &ReplicaMeta) -> Result<(), StorageError> {
-        let Some((files, _)) = &self.directory else { return Ok(()) };
-        meta_file::write(&**files, meta)
-    }
-
-    fn enqueue(&mut self, _entry: &LogEntry) -> Result<(), StorageError> {
+    fn submit(&mut self, request: Request) -> Result<(), StorageError> {
+        match (request, self.directory.clone()) {
+            (Request::Save(Save::Log { .. }), _) | (Request::Save(_), None) => self.has_skipped_save = true,
+            (Request::Save(save), Some(directory)) => {
+                let waker = Arc::clone(&directory);
+                self.saving.start(move || directory.save(&save), move || _ = waker.saved.signal());
+            }
+            _ => {}
+        }
         Ok(())
     }
 
-    fn install(
-        &mut self,
-        _view: View,
-        _keep: OpNumber,
-        _snapshot: Option<(OpNumber, Bytes)>,
-        _entries: &[LogEntry],
-    ) -> Result<(), StorageError> {
-        Ok(())
+    fn start_writing(&mut self) {}
+
+    fn short_write(&self) -> Option<ShortWrite> {
+        None
+    }
+
+    fn poll(&mut self) -> Result<Status, StorageError> {
+        Ok(Status::default())
+    }
+
+    fn next_completion(&mut self) -> Option<Completion> {
+        if std::mem::take(&mut self.has_skipped_save) {
+            return Some(Completion::Saved(Ok(())));
+        }
+        let result = self.saving.take()?;
+        _ = self.directory.as_ref()?.saved.take();
+        Some(Completion::Saved(result))
+    }
+
+    fn fd(&self) -> Option<BorrowedFd<'_>> {
+        Some(self.directory.as_ref()?.saved.as_fd())
+    }
+
+    fn save(&mut self, save: Save) -> Result<(), StorageError> {
+        self.directory.as_ref().map_or(Ok(()), |directory| directory.save(&save))
+    }
+
+    fn open_snapshot(&mut self) -> Result<Option<Take<Box<dyn Read>>>, StorageError> {
+        Ok(None)
+    }
+
+    fn stored_batches(&self) -> StoredBatches {
+        StoredBatches::default()
+    }
+
+    fn log_space(&self) -> Option<disk::LogSpace> {
+        None
     }
 
     fn snapshot_staging(&self) -> Staging {
         Staging::new(|| Box::new(std::io::sink()))
     }
 
-    fn write_snapshot(&mut self, _: Box<Snapshot>) -> Result<(), StorageError> {
-        Ok(())
+    fn end(&mut self) {
+        self.saving.join();
     }
+}
 
-    fn poll(&mut self) -> Result<Progress, StorageError> {
-        Ok(Progress::default())
-    }
-
-    fn fd(&self) -> Option<BorrowedFd<'_>> {
-        None
+impl Drop for MemoryStorage {
+    fn drop(&mut self) {
+        self.end();
     }
 }

@@ -25,6 +25,7 @@ mod process;
 mod reader;
 pub(crate) mod replaced;
 mod restoring;
+mod saving;
 mod state_file;
 mod unused;
 mod volume;
@@ -88,139 +89,147 @@ pub struct Persisted {
     pub peer_storage_ids: Vec<u32>,
 }
 
-/// How much of the log is durable. With durability `process`, a write to the page cache counts as durable
-/// while the replica [acknowledges early](SyncStatus::acks_early). With `memory`, both fields are always zero.
+/// The part of the [`Status`] that the log's writer advances.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
-    /// The last durable op. It decreases when a shorter log is installed.
+pub(crate) struct Progress {
     pub durable: OpNumber,
-    /// Op of the newest snapshot on disk.
     pub snapshot: OpNumber,
 }
 
-/// The persistent state of one replica.
-pub trait Storage: Send {
-    /// Durably stores the views (D3). Earlier appends are flushed first, so that the last normal view is
-    /// never ahead of its log (P6).
-    fn save_state(&mut self, view: View, last_normal_view: View) -> Result<(), StorageError>;
+/// What a storage holds, and what it is doing.
+#[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
+pub struct Status {
+    /// The last durable op. It decreases when a shorter log is installed. With durability `process`, a write to the page
+    /// cache counts as durable while the replica [acknowledges early](SyncStatus::acks_early). With `memory`, it is always zero.
+    pub durable: OpNumber,
+    /// The op of the newest snapshot on disk.
+    pub snapshot: OpNumber,
+    /// Its size, or 0 if there is none.
+    pub snapshot_bytes: u64,
+    /// Whether the stored log is still smaller than that snapshot, so that a new one would write more than it frees.
+    pub is_snapshot_premature: bool,
+    /// Whether files that a snapshot has replaced still wait for their deletion.
+    pub has_obsolete_files: bool,
+    /// How often the log has been synced since it was opened.
+    pub log_syncs: u64,
+    /// With durability `process`, the state of the background sync.
+    pub sync: Option<SyncStatus>,
+}
 
-    /// Durably stores a peer's storage ID (D6).
-    fn save_member(&mut self, peer: ReplicaId, storage_id: u32) -> Result<(), StorageError>;
-
-    /// Durably stores the state for rollback detection (D7).
-    fn save_meta(&mut self, meta: &ReplicaMeta) -> Result<(), StorageError>;
-
-    /// Queues a write of the replica's commit history, like [`Self::enqueue`] (D17). If `sync` is true, the
-    /// record is on disk before any later write to the log.
-    fn save_history(&mut self, _record: &HistoryRecord, _sync: bool) {}
-
-    /// Queues a batch for appending, and blocks while the queue is full. [`Storage::poll`] reports when the batch is durable.
-    /// Writing may wait for [`Self::start_writing`], so that a burst of batches shares one sync.
-    fn enqueue(&mut self, entry: &LogEntry) -> Result<(), StorageError>;
-
-    /// Starts writing the batches that [`Self::enqueue`] has queued.
-    fn start_writing(&mut self) {}
-
-    /// Returns the queued writes if they are so few, and the disk so fast, that waking a thread for them would
-    /// take a noticeable share of their time. The caller must then run the result or call [`Self::start_writing`].
-    fn short_write(&self) -> Option<ShortWrite> {
-        None
-    }
-
-    /// Durably replaces the log after `keep` with `entries`, and the log up to the snapshot's op with the snapshot.
+/// A write on whose durability something depends. It first syncs the queued batches, so that a power loss cannot leave
+/// metadata that is ahead of its log (P6).
+#[derive(Clone, Debug)]
+pub enum Save {
+    /// The views (D3).
+    Views {
+        /// The current view.
+        view: View,
+        /// The last view with normal operation.
+        last_normal_view: View,
+    },
+    /// A peer's storage ID (D6).
+    Member(ReplicaId, u32),
+    /// The state for rollback detection (D7).
+    Meta(Box<ReplicaMeta>),
+    /// A replacement of the log's suffix. No batch may be appended until it is complete.
     ///
     /// A crash leaves either the old log or the new one (U6, P5, P6, P7). The new log comes with a last
     /// normal view of at least `view`, so that the replica cannot mistake it for the log of an older view.
-    fn install(
-        &mut self,
+    Log {
+        /// The view of the new log.
         view: View,
+        /// The last op to keep.
         keep: OpNumber,
+        /// A snapshot, which replaces the log up to its op.
         snapshot: Option<(OpNumber, Bytes)>,
-        entries: &[LogEntry],
-    ) -> Result<(), StorageError>;
+        /// The batches that follow.
+        entries: Vec<LogEntry>,
+    },
+}
+
+/// Work for a storage.
+pub enum Request {
+    /// Appends a batch. Writing may wait for [`Storage::start_writing`], so that a burst of batches shares one sync.
+    Append(LogEntry),
+    /// Writes the commit history (D17). With `true`, it is on disk before any later write to the log.
+    History(HistoryRecord, bool),
+    /// Starts a save, which ends with [`Completion::Saved`]. Only one may run at a time.
+    Save(Save),
+    /// Encodes and writes a snapshot, and then deletes the log up to its op. It replaces a snapshot that is still queued.
+    Snapshot(Box<Snapshot>),
+    /// With durability `process`, sets when the log is synced, and stores how the replica acknowledges. Before it asks for
+    /// acks after the sync, the caller must have stopped its early acks, and queued every op that they covered (D19).
+    SyncPolicy(SyncPolicy),
+    /// Says whether the volume is so full that the storage should keep no more files for reuse than it must.
+    SpaceLow(bool),
+}
+
+/// An outcome that the [`Status`] does not show.
+#[derive(Debug)]
+pub enum Completion {
+    /// The save has ended. If it has failed, but the storage has not, it may be repeated (D5).
+    Saved(Result<(), StorageError>),
+    /// A snapshot could not be encoded, for this reason.
+    SnapshotFailed(String),
+    /// A snapshot was discarded for lack of space (D28).
+    SnapshotDiscarded,
+}
+
+/// The persistent state of one replica. Only [`Self::save`] and [`Self::end`] wait for a sync.
+pub trait Storage: Send {
+    /// Queues a request.
+    fn submit(&mut self, request: Request) -> Result<(), StorageError>;
+
+    /// Starts writing the batches that are queued.
+    fn start_writing(&mut self);
+
+    /// Returns the queued writes if they are so few, and the disk so fast, that waking a thread for them would
+    /// take a noticeable share of their time. The caller must then run the result or call [`Self::start_writing`].
+    fn short_write(&self) -> Option<ShortWrite>;
+
+    /// Returns the status. After a background error, this and all other calls fail (D5).
+    fn poll(&mut self) -> Result<Status, StorageError>;
+
+    /// Takes the next completion. Call it after [`Self::poll`], and poll again if there is one.
+    fn next_completion(&mut self) -> Option<Completion>;
+
+    /// Returns a descriptor that is readable when there is a new status or a completion.
+    fn fd(&self) -> Option<BorrowedFd<'_>>;
+
+    /// Performs a save on the calling thread, for a member that has no driver yet.
+    fn save(&mut self, save: Save) -> Result<(), StorageError>;
 
     /// Returns a reader of the snapshot with which the storage was opened, limited to its length. Call it once, before any write.
-    fn open_snapshot(&mut self) -> Result<Option<Take<Box<dyn Read>>>, StorageError> {
-        Ok(None)
-    }
+    fn open_snapshot(&mut self) -> Result<Option<Take<Box<dyn Read>>>, StorageError>;
 
     /// Returns the reader for the batches in [`Opened::log`] whose payloads were left on disk.
-    fn stored_batches(&self) -> StoredBatches {
-        StoredBatches::default()
-    }
+    fn stored_batches(&self) -> StoredBatches;
 
     /// Returns the space that the log allocates in advance.
-    fn log_space(&self) -> Option<disk::LogSpace> {
-        None
-    }
-
-    /// Tells the storage whether its volume is so full that it should keep no more files for reuse than it must.
-    fn set_space_low(&mut self, _is_low: bool) {}
+    fn log_space(&self) -> Option<disk::LogSpace>;
 
     /// Returns the staging area that stores incoming snapshots as they arrive.
     fn snapshot_staging(&self) -> Staging;
 
-    /// Encodes and writes a snapshot in the background, and then deletes the log up to its op. It replaces a snapshot
-    /// that is still queued.
-    fn write_snapshot(&mut self, snapshot: Box<Snapshot>) -> Result<(), StorageError>;
-
-    /// Takes the reason why a snapshot could not be encoded.
-    fn snapshot_failure(&mut self) -> Option<String> {
-        None
-    }
-
-    /// Returns whether a snapshot was discarded for lack of space since the last call (D28).
-    fn take_snapshot_overflow(&mut self) -> bool {
-        false
-    }
-
-    /// Whether files that a snapshot has replaced still wait for their deletion.
-    fn has_obsolete_files(&self) -> bool {
-        false
-    }
-
-    /// Whether the stored log is still smaller than the stored snapshot, so that a new snapshot would write more than it frees.
-    fn is_snapshot_premature(&self) -> bool {
-        false
-    }
-
-    /// Returns the size of the stored snapshot, or 0 if there is none.
-    fn snapshot_bytes(&self) -> u64 {
-        0
-    }
-
-    /// Returns the progress. After a background error, this and all other calls fail (D5).
-    fn poll(&mut self) -> Result<Progress, StorageError>;
-
-    /// With durability `process`, sets when the log is synced, and stores in the background how the replica
-    /// acknowledges. Before it asks for acks after the sync, the caller must have stopped its early acks, and
-    /// queued every op that they covered (D19).
-    fn set_sync_policy(&mut self, _policy: SyncPolicy) -> Result<(), StorageError> {
-        Ok(())
-    }
-
-    /// With durability `process`, returns the state of the background sync as of the last [`Self::poll`] or
-    /// change of policy.
-    fn sync_status(&self) -> Option<SyncStatus> {
-        None
-    }
-
-    /// Returns how often the log has been synced since it was opened.
-    fn log_syncs(&self) -> u64 {
-        0
-    }
-
-    /// Flushes the queue, and stops writing.
-    fn end(&mut self) {}
-
-    /// Returns a descriptor that is readable when [`Storage::poll`] has something to report.
-    fn fd(&self) -> Option<BorrowedFd<'_>>;
+    /// Waits for the running save, flushes the queue, and stops writing.
+    fn end(&mut self);
 }
 
 impl dyn Storage {
     /// Queues a batch, and starts to write it.
     pub fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
-        self.enqueue(entry).map(|()| self.start_writing())
+        self.submit(Request::Append(entry.clone())).map(|()| self.start_writing())
+    }
+
+    /// Performs a [`Save::Log`] on the calling thread.
+    pub fn install(
+        &mut self,
+        view: View,
+        keep: OpNumber,
+        snapshot: Option<(OpNumber, Bytes)>,
+        entries: &[LogEntry],
+    ) -> Result<(), StorageError> {
+        self.save(Save::Log { view, keep, snapshot, entries: entries.to_vec() })
     }
 }
 
@@ -265,7 +274,7 @@ pub struct Opened {
 impl Opened {
     /// Makes the metadata durable.
     pub(crate) fn save_meta(&mut self) -> Result<(), StorageError> {
-        self.storage.save_meta(&self.meta)
+        self.storage.save(Save::Meta(self.meta.clone().into()))
     }
 
     /// Moves the storage IDs and the rollback-detection metadata into `config`, and returns the stored views and log.

@@ -190,9 +190,8 @@ pub(super) fn open(
             opened.warnings.push(lost_tail_warning(&dir));
         }
     }
-    opened
-        .storage
-        .set_sync_policy(SyncPolicy { acks_after_sync: options.acks_after_sync, ..Default::default() })?;
+    let policy = SyncPolicy { acks_after_sync: options.acks_after_sync, ..Default::default() };
+    opened.storage.submit(super::Request::SyncPolicy(policy))?;
     // This also syncs the entries from the pinned log, and then the flag.
     opened.save_meta()?;
     opened.storage.poll()?;

@@ -6,7 +6,7 @@ use electrode::types::{ReplicaId, View};
 use serde::{Deserialize, Serialize};
 
 use super::files::Files;
-use super::{IfEmpty, Persisted, StorageError, checked, first_start, meta_file};
+use super::{IfEmpty, Persisted, Save, StorageError, checked, first_start, meta_file};
 use crate::core::identity::Entropy;
 use crate::core::{ReplicaMeta, is_replacement};
 use crate::storage::Durability;
@@ -183,6 +183,16 @@ impl StateFile {
 
     pub(super) fn persisted(&self) -> &Persisted {
         &self.persisted
+    }
+
+    /// Performs a save, unless it is that of a log.
+    pub(super) fn save_metadata(&mut self, files: &dyn Files, save: &Save) -> Result<(), StorageError> {
+        match *save {
+            Save::Views { view, last_normal_view } => self.save(files, view, last_normal_view),
+            Save::Member(peer, storage_id) => self.save_peer(files, peer, storage_id),
+            Save::Meta(ref meta) => meta_file::write(files, meta),
+            Save::Log { .. } => Ok(()),
+        }
     }
 
     /// Durably stores the view and the last normal view.

@@ -4,11 +4,13 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use electrode::types::{OpNumber, ReplicaId};
+use electrode::types::{OpNumber, ReplicaId, View};
 
 use super::disk::{Options, Stepper};
 use super::files::{Files, RealFiles};
-use super::{Durability, IfEmpty, LOSS_WINDOW_DEFAULT, Opened, Settings, StorageError};
+use super::{
+    Durability, IfEmpty, LOSS_WINDOW_DEFAULT, Opened, Request, Save, Settings, Storage, StorageError,
+};
 use crate::core::service::Service;
 use crate::core::snapshot::Snapshot;
 use crate::machine::{At, Halt, Image, RestoreError, StateMachine};
@@ -88,6 +90,18 @@ pub(super) fn load(mut opened: Opened) -> Result<Opened, StorageError> {
         *entry = batches.load(entry).map_err(unreadable)?.into_owned();
     }
     Ok(opened)
+}
+
+impl dyn Storage {
+    /// Saves the views on the calling thread.
+    pub fn save_state(&mut self, view: View, last_normal_view: View) -> Result<(), StorageError> {
+        self.save(Save::Views { view, last_normal_view })
+    }
+
+    /// Queues a snapshot.
+    pub fn write_snapshot(&mut self, snapshot: Box<Snapshot>) -> Result<(), StorageError> {
+        self.submit(Request::Snapshot(snapshot))
+    }
 }
 
 /// Returns a snapshot at `op` whose state is `bytes`.

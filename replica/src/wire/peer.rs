@@ -335,6 +335,8 @@ pub enum PeerMessage {
     },
     /// The state that the sender's replay has to reach, or has missed (H2). It is repeated while the sender has no leader.
     ExpectsState(StateReport),
+    /// The sender waits for its disk, which explains its silence (D33). It is repeated while that lasts.
+    Syncing,
 }
 
 /// The digest of a member's whole state after one op.

@@ -84,6 +84,10 @@ impl FastPath for Ebpf {
         shared::round_acks(self, epoch, op)
     }
 
+    fn add_own_ack(&mut self, op: OpNumber, me: ReplicaId) {
+        shared::add_own_ack(self, op, me);
+    }
+
     fn take_missed(&mut self, op: OpNumber) -> ReplicaSet {
         let missed = self.rounds.missed(op.0);
         if missed.load(Ordering::Relaxed) == 0 {

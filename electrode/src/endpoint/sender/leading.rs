@@ -32,6 +32,33 @@ impl Endpoint {
         Ok(())
     }
 
+    /// Like [`Endpoint::elec_broadcast`], for a batch that the leader is still writing to its disk.
+    ///
+    /// The round completes once `round.threshold + 1` members hold the batch, among `round.voters` and the leader. The
+    /// leader counts only after [`Endpoint::confirm_sync`], so one more follower can take the place of a slow disk (L21).
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Endpoint::elec_broadcast`], and [`Error::Round`] if the round is independent or its sync was confirmed already.
+    pub fn broadcast_unsynced(&mut self, round: &Round, payload: &[u8]) -> Result<()> {
+        self.check_round(round, payload)?;
+        self.check_threshold(round)?;
+        if round.independent || round.last <= self.acked(self.config.me) {
+            return Err(round.error("an unsynced batch needs a cumulative round, after the last synced op"));
+        }
+        let (voters, threshold) = (round.voters.with(self.config.me), round.threshold + 1);
+        self.begin_round(&Round { voters, threshold, ..*round }, payload)
+    }
+
+    /// Counts the leader in the rounds of [`Endpoint::broadcast_unsynced`] that end at or before `op`. The next poll
+    /// reports those that this completes. It does nothing unless the endpoint is leading.
+    pub fn confirm_sync(&mut self, op: OpNumber) {
+        if self.gate.state() == GateState::Lead {
+            let me = self.config.me;
+            self.leader.on_synced(me, op, |last| self.fast_path.add_own_ack(last, me));
+        }
+    }
+
     /// Returns the highest op that `peer` has acknowledged since the gate was opened. [`Gate::lead`](crate::endpoint::Gate::lead) resets
     /// it to 0. Acks are cumulative, so the peer's first ack restores it. It is 0 for a non-member.
     #[doc(alias = "match_index")]

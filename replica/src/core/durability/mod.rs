@@ -210,8 +210,7 @@ impl<M: StateMachine> Replica<M> {
         SyncPolicy { acks_after_sync, delay }
     }
 
-    /// Records whether files in use are deleted or replaced. The member then promises nothing about its log (D27).
-    pub(crate) fn set_unlinked_files(&mut self, are_unlinked: bool) {
+    pub(super) fn set_unlinked_files(&mut self, are_unlinked: bool) {
         let were_unlinked = std::mem::replace(&mut self.syncs.has_unlinked_files, are_unlinked);
         if were_unlinked && !are_unlinked && self.state.is_leader() {
             self.commit_as_leader();

@@ -87,11 +87,14 @@ impl<M: StateMachine> Replica<M> {
         }
         syncs.request(ctx, state, peers, syncs.waiters.last_op(true).min(state.last_op()));
         for needs_sync in [false, true] {
-            // In `disk` mode, a commit implies the syncs.
+            // In `disk` mode, a commit implies the syncs of a quorum, but not that of the leader.
             let awaits_reports =
                 needs_sync && state.syncs_in_background() && !ctx.planted(PlantedBug::SyncCompletesAtCommit);
-            let upto =
-                if awaits_reports { peers.quorum_synced(state).min(state.commit()) } else { state.commit() };
+            let upto = state.commit().min(match needs_sync {
+                true if awaits_reports => peers.quorum_synced(state),
+                true => state.stored_op(),
+                false => state.last_op(),
+            });
             // A new group has its ID once it has applied an op.
             let cluster_id = state.meta().cluster_id();
             let upto = if cluster_id == 0 { upto.min(state.applied()) } else { upto };

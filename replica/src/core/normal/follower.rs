@@ -135,6 +135,10 @@ impl<M: StateMachine> Replica<M> {
         if self.state.is_follower() {
             self.on_commit(view, commit);
         }
+        if self.state.is_follower() && self.unsynced.is_full(&self.ctx) {
+            // The leader has exceeded its window. Joining the view again waits for the disk.
+            self.freeze_for(Intent::StopFollowing);
+        }
     }
 
     /// Handles the commit number from the leader of `view`.

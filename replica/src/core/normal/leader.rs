@@ -31,9 +31,9 @@ pub(crate) struct Leader {
     start: ViewStart,
     /// The last op of the log when this replica became leader.
     pub(super) inherited_op: OpNumber,
-    /// The last op that has a quorum. It commits once the leader has stored it too (L4).
+    /// The last op that has a quorum. See [`Replica::commit_as_leader`] for what else a commit needs.
     pub(super) quorum_op: OpNumber,
-    /// When a voter was last seen catching up. The leader does not count as stalled meanwhile, because its
+    /// When a voter was last seen catching up, or waiting for its disk. The leader does not count as stalled meanwhile, because its
     /// quorum may depend on that voter.
     catching_up_at: u64,
     check_quorum: CheckQuorum,
@@ -48,6 +48,8 @@ pub(crate) struct Leader {
     reclaim_at: u64,
     fingerprints: FingerprintBroadcaster,
     pub(super) sync_race: SyncRace,
+    /// Whether other members reach voters that this leader does not. Those could form a quorum without a slow disk (D33).
+    pub(super) misses_voters: bool,
 }
 
 impl Leader {
@@ -67,6 +69,7 @@ impl Leader {
             reclaim_at: ctx.now,
             fingerprints: FingerprintBroadcaster::default(),
             sync_race: SyncRace::default(),
+            misses_voters: false,
         }
     }
 
@@ -102,14 +105,13 @@ impl Leader {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Announces the view after an election. `sync_ns` is the extra time that followers get to store the view's log.
-    pub(in crate::core) fn start_view(&mut self, start: ViewStart, sync_ns: u64) {
+    /// Announces the view after an election.
+    pub(in crate::core) fn start_view(&mut self, start: ViewStart) {
         self.state.commit_to(start.commit);
         self.on_committed();
         let Self { ctx, state, leader, .. } = self;
         if state.is_leader() {
-            (leader.start, leader.catching_up_at) = (start, ctx.now + sync_ns);
-            leader.check_quorum = CheckQuorum::new(ctx.now + sync_ns, ctx.config.step_down_ns);
+            (leader.start, leader.catching_up_at) = (start, ctx.now);
             self.peers.others().iter().for_each(|to| self.send_start_view(to));
             // Ops from earlier views commit together with this no-op, through acks in the new view (L10).
             self.pipeline.push_barrier(&mut self.ctx);
@@ -143,7 +145,9 @@ impl<M: StateMachine> Replica<M> {
         {
             self.reclaim_expired(time_ms);
         }
-        while let Some(batch) = self.pipeline.take(&self.ctx, &self.state, &self.peers, time_ms) {
+        while let Some(batch) =
+            self.pipeline.take(&self.ctx, &self.state, &self.peers, time_ms, self.unsynced.is_full(&self.ctx))
+        {
             self.prepare(batch.ops, batch.since, batch.payload);
             if has_writes {
                 self.syncs.on_load(&self.ctx);
@@ -227,7 +231,8 @@ impl<M: StateMachine> Replica<M> {
         self.store_last_batch();
     }
 
-    /// Handles the endpoint's report that a quorum, counting this replica, holds every op up to `op` (L4).
+    /// Handles the endpoint's report that a quorum holds every op up to `op` (L4). With `disk`, it has counted this replica
+    /// only for the ops that it has synced (L21). Otherwise it has always counted it.
     pub fn on_quorum(&mut self, now: u64, op: OpNumber) {
         self.ctx.advance(now);
         if !self.state.is_leader() {
@@ -235,19 +240,25 @@ impl<M: StateMachine> Replica<M> {
         }
         debug_assert!(op <= self.state.last_op(), "a quorum for an op that was never prepared");
         self.leader.quorum_op = self.leader.quorum_op.max(op.min(self.state.last_op()));
+        self.leader.sync_race.on_quorum(self.ctx.now, op);
         self.commit_as_leader();
     }
 
     pub(in crate::core) fn commit_as_leader(&mut self) {
         let Self { ctx, state, leader, peers, .. } = self;
-        // D27: the quorum counts this leader, but a restart would not find the log that it has installed.
+        // D27: the quorum may count this leader, but a restart would not find the log that it has installed.
         if self.syncs.has_unlinked_files
             && ctx.config.durable
             && !ctx.planted(PlantedBug::CommitDespiteMissingFiles)
         {
             return;
         }
-        let mut op = leader.quorum_op.min(state.stored_op());
+        // A state machine on disk could not apply an earlier commit (D15), and reads would wait for that (L9).
+        let awaits_own_sync = !state.syncs_each_write()
+            || self.executor.waits_for_storage()
+            || ctx.planted(PlantedBug::CommitWaitsForLeaderSync);
+        let mut op = if awaits_own_sync { leader.quorum_op.min(state.stored_op()) } else { leader.quorum_op };
+        let settled = state.stored_op().max(state.commit());
         if self.membership.commits_after_sync(ctx, state) {
             op = op.min(peers.quorum_synced(state));
         }
@@ -255,6 +266,9 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         self.election.reset_backoff();
+        if state.commit() > settled {
+            self.pipeline.on_stored(ctx.now, settled, state.commit(), true);
+        }
         self.pipeline.on_commit(ctx.now, state.commit(), &mut self.latencies);
         leader.schedule_commit_notice(ctx);
         self.on_committed();
@@ -385,7 +399,7 @@ impl<M: StateMachine> Replica<M> {
         // this leader in order to recover.
         if (is_isolated || self.is_stalled()) && voters.size() > 2 {
             self.ctx.counters.steps_down += 1;
-            if !is_isolated && self.state.stored_op() < self.leader.quorum_op {
+            if !is_isolated && self.has_outrun_loss_window() {
                 self.ctx.failure = Some(
                     "this replica's disk syncs much more slowly than those of a quorum, so it steps down"
                         .into(),
@@ -406,31 +420,53 @@ impl<M: StateMachine> Replica<M> {
         self.pipeline.stalled_since().min(self.reads.leader.stalled_since())
     }
 
+    /// Whether, in `process` mode, a quorum holds ops that this leader may not commit before its sync (D12).
+    fn has_outrun_loss_window(&self) -> bool {
+        self.state.syncs_in_background() && self.state.stored_op() < self.leader.quorum_op
+    }
+
+    /// Records whether other members reach voters that this one does not.
+    pub(crate) fn set_misses_voters(&mut self, misses_voters: bool) {
+        self.leader.misses_voters = misses_voters;
+    }
+
+    /// Whether this leader's sync would complete the next commit.
+    fn waits_for_own_disk(&self) -> bool {
+        let (state, commit) = (&self.state, self.state.commit());
+        let holders = self.peers.others().iter().filter(|member| self.peers.acked(*member) > commit);
+        state.stored_op() <= commit
+            && state.last_op() > commit
+            && state.voters().is_quorum(holders.chain([self.ctx.config.me]).collect())
+    }
+
     fn is_stalled(&self) -> bool {
         let Self { ctx, leader, .. } = self;
         let has_waited =
             |since: u64, factor: u64| ctx.now >= since.saturating_add(factor * ctx.config.step_down_ns);
-        if self.state.stored_op() < leader.quorum_op {
+        let waits_for_own_disk = self.waits_for_own_disk() && !leader.misses_voters;
+        if self.has_outrun_loss_window()
+            || waits_for_own_disk && ctx.planted(PlantedBug::LeaderBehindFollowerStepsDown)
+        {
             return has_waited(self.pipeline.stalled_since(), 1);
         }
+        // Stepping down would not help, because the group needs this disk until a quorum without it is faster (D29).
+        let since = if waits_for_own_disk { self.reads.leader.stalled_since() } else { self.stalled_since() };
         // If no follower suspects this leader, the delay may come from slow disks. A new leader would not help, so wait longer.
         let may_be_syncing = ctx.config.durable
             && !ctx.planted(PlantedBug::SlowDiskCountsAsUnreachable)
             && self.peers.suspecting(ctx).is_empty();
-        has_waited(
-            self.stalled_since().max(leader.catching_up_at),
-            if may_be_syncing { SYNC_TIMEOUT_FACTOR } else { 1 },
-        )
+        has_waited(since.max(leader.catching_up_at), if may_be_syncing { SYNC_TIMEOUT_FACTOR } else { 1 })
     }
 
     /// Drops the ops that every member holds, and lets the followers do the same.
     fn compact_as_leader(&mut self) {
-        let stable = self
-            .peers
-            .others()
-            .iter()
-            .map(|member| self.peers.acked(member))
-            .fold(self.state.last_applied_batch(), OpNumber::min);
+        let mut own = self.state.last_applied_batch();
+        if !self.ctx.planted(PlantedBug::StableIgnoresLeaderSync) {
+            // After a restart, the followers would take a shorter log for a restored copy (D7).
+            own = own.min(self.state.stored_op());
+        }
+        let stable =
+            self.peers.others().iter().map(|member| self.peers.acked(member)).fold(own, OpNumber::min);
         if stable > self.leader.stable {
             self.leader.stable = stable;
             self.peers.on_stable(&mut self.state, stable);

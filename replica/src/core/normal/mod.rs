@@ -16,6 +16,7 @@ mod slow_disk;
 mod space;
 mod state_check;
 mod store;
+mod unsynced;
 
 pub(crate) use admission::Quota;
 pub(crate) use deferred::Deferred;
@@ -24,7 +25,7 @@ pub(crate) use features::Features;
 pub(crate) use follower::Follower;
 pub(crate) use leader::Leader;
 pub(crate) use repair::Repair;
-pub(crate) use space::LogClaim;
-pub(crate) use space::Space;
+pub(crate) use space::{LogClaim, Space, SpaceStatus};
 pub(crate) use state_check::StateCheck;
 pub(crate) use store::SnapshotTrigger;
+pub(crate) use unsynced::Unsynced;

@@ -1,9 +1,9 @@
-//! Moves leadership away from a disk that holds the group back (D29).
+//! Moves leadership away from a disk that is much slower than those of a quorum (D29).
 //!
 //! While every member syncs the same batches before it acknowledges them, the members' loads are
-//! comparable. The leader times one batch after another: until a voter acknowledges it, and until its own sync ends.
+//! comparable. The leader times one batch after another: until it has a quorum, and until its own sync ends.
 
-use electrode::types::{OpNumber, ReplicaId};
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
 use crate::core::plant::PlantedBug;
 use crate::core::{Context, Replica, ViewChangeReason};
@@ -11,55 +11,67 @@ use crate::machine::StateMachine;
 
 /// A sync that is over this fast is never slow, because a view change would gain too little.
 const QUICK_SYNC_MS: u64 = 20;
-/// A sync is slow if it takes this many times as long as a voter's acknowledgement.
+/// A sync is slow if it takes this many times as long as the quorum.
 const SLOW_FACTOR: u64 = 4;
-/// The leader hands over once it has spent this much more time on slow syncs than otherwise.
+/// The leader hands over once it has spent this much more time on slow syncs than on others.
 const PATIENCE_SECONDS: u64 = 3;
 /// The patience doubles with each handover of this process, up to this many times.
 const DOUBLINGS_MAX: u32 = 8;
+/// A single sync that holds up the commits needs no patience, if it takes this many times as long as the quorum.
+const HUNG_FACTOR: u64 = 16;
 
 #[derive(Debug)]
 struct Sample {
     op: OpNumber,
     sent_at: u64,
-    /// The first voter to acknowledge the batch, and when it did.
-    first_ack: Option<(ReplicaId, u64)>,
+    quorum_at: Option<u64>,
+    /// The voters that had acknowledged the batch by then.
+    voters: ReplicaSet,
+}
+
+impl Sample {
+    /// Returns how long this leader's sync has taken, if that is `factor` times as long as the quorum took.
+    fn slow_ns(&self, ctx: &Context, factor: u64) -> Option<u64> {
+        let (own_ns, quorum_ns) = (ctx.now - self.sent_at, self.quorum_at? - self.sent_at);
+        let is_slower = factor * quorum_ns <= own_ns || ctx.planted(PlantedBug::HandoverToSlowVoter);
+        (is_slower && own_ns >= QUICK_SYNC_MS * ctx.config.second_ns() / 1000).then_some(own_ns)
+    }
 }
 
 /// The measurements of one view.
 #[derive(Debug, Default)]
 pub(super) struct SyncRace {
     sample: Option<Sample>,
-    /// When the previous sample ended.
-    ended_at: u64,
-    /// The time spent on slow syncs, minus all other time. It never falls below zero.
+    /// The time spent on slow syncs, minus that spent on others. It never falls below zero.
     lost_ns: u64,
-    /// The first voter to acknowledge the last batch, if this leader's sync of it was slow.
-    faster: Option<ReplicaId>,
 }
 
 impl SyncRace {
     pub(crate) fn on_sent(&mut self, now: u64, op: OpNumber) {
-        self.sample.get_or_insert(Sample { op, sent_at: now, first_ack: None });
+        self.sample.get_or_insert(Sample { op, sent_at: now, quorum_at: None, voters: ReplicaSet::EMPTY });
     }
 
     pub(crate) fn on_acked(&mut self, now: u64, voter: ReplicaId, op: OpNumber) {
-        if let Some(sample) = self.sample.as_mut().filter(|sample| op >= sample.op) {
-            sample.first_ack.get_or_insert((voter, now));
+        let is_in_time =
+            |sample: &&mut Sample| op >= sample.op && sample.quorum_at.is_none_or(|at| now <= at);
+        if let Some(sample) = self.sample.as_mut().filter(is_in_time) {
+            sample.voters = sample.voters.with(voter);
         }
     }
 
-    /// Handles the leader's own sync of the ops up to `op`, when a quorum has acknowledged those up to `quorum_op`.
-    pub(crate) fn on_synced(&mut self, ctx: &Context, op: OpNumber, quorum_op: OpNumber) {
+    pub(crate) fn on_quorum(&mut self, now: u64, op: OpNumber) {
+        if let Some(sample) = self.sample.as_mut().filter(|sample| op >= sample.op) {
+            sample.quorum_at.get_or_insert(now);
+        }
+    }
+
+    /// Handles the leader's own sync of the ops up to `op`.
+    pub(crate) fn on_synced(&mut self, ctx: &Context, op: OpNumber) {
         let Some(sample) = self.sample.take_if(|sample| op >= sample.op) else { return };
-        let own_ns = ctx.now - sample.sent_at;
-        let is_slow = quorum_op >= sample.op && own_ns >= QUICK_SYNC_MS * ctx.config.second_ns() / 1000;
-        let factor = if ctx.planted(PlantedBug::HandoverToSlowVoter) { 0 } else { SLOW_FACTOR };
-        let ack = sample.first_ack.filter(|(_, at)| is_slow && factor * (at - sample.sent_at) <= own_ns);
-        self.faster = ack.map(|(voter, _)| voter);
-        let lost_ns = if self.faster.is_some() { own_ns } else { 0 };
-        self.lost_ns = self.lost_ns.saturating_sub(ctx.now - self.ended_at - lost_ns) + lost_ns;
-        self.ended_at = ctx.now;
+        self.lost_ns = match sample.slow_ns(ctx, SLOW_FACTOR) {
+            Some(own_ns) => self.lost_ns + own_ns,
+            None => self.lost_ns.saturating_sub(ctx.now - sample.sent_at),
+        };
     }
 }
 
@@ -69,15 +81,27 @@ impl<M: StateMachine> Replica<M> {
         self.slow_disk_handovers
     }
 
-    /// Hands over to the faster voter if this leader's syncs have been slow for long enough. Returns whether it did.
+    /// Hands over to a faster voter if this leader's current sync is slow, and its syncs have been so for long enough.
+    /// Returns whether it did.
     pub(super) fn leave_slow_disk(&mut self) -> bool {
-        let race = &self.leader.sync_race;
+        let Self { ctx, state, peers, leader, .. } = &*self;
+        let Some(sample) = &leader.sync_race.sample else { return false };
         let patience_ns =
-            (PATIENCE_SECONDS * self.ctx.config.second_ns()) << self.slow_disk_handovers.min(DOUBLINGS_MAX);
-        let voter = race.faster.filter(|_| race.lost_ns >= patience_ns);
-        let voter = voter.filter(|voter| !self.peers[*voter].is_backlogged(&self.ctx));
-        let Some((voter, view)) = voter.and_then(|voter| Some((voter, self.successor_view(Some(voter))?)))
-        else {
+            (PATIENCE_SECONDS * ctx.config.second_ns()) << self.slow_disk_handovers.min(DOUBLINGS_MAX);
+        let is_slow =
+            sample.slow_ns(ctx, SLOW_FACTOR).is_some_and(|ns| leader.sync_race.lost_ns + ns >= patience_ns);
+        let is_hung = (state.commit() < leader.quorum_op || self.unsynced.is_full(ctx))
+            && sample.slow_ns(ctx, HUNG_FACTOR) >= Some(ctx.config.step_down_ns);
+        if !is_slow && !is_hung {
+            return false;
+        }
+        // Their disks may have slowed down since, and an election would then only interrupt the reads.
+        let healthy = peers.matching(|peer| !peer.is_syncing(ctx)).intersection(peers.responsive(ctx));
+        let others = if state.syncs_each_write() { healthy.without(ctx.config.me) } else { healthy };
+        let faster =
+            sample.voters.intersection(healthy).iter().filter(|voter| !peers[*voter].is_backlogged(ctx));
+        let successor = faster.filter_map(|voter| Some((self.successor_view(Some(voter))?, voter))).min();
+        let Some((view, voter)) = successor.filter(|_| state.voters().is_quorum(others)) else {
             return false;
         };
         self.slow_disk_handovers += 1;

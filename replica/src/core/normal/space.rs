@@ -33,6 +33,19 @@ pub(crate) trait LogClaim: Debug + RefUnwindSafe + Send + Sync {
     fn claim(&self, bytes: u64) -> bool;
 }
 
+/// What the driver knows about this member's volume.
+#[derive(Copy, Clone, Debug, Default)]
+pub(crate) struct SpaceStatus {
+    /// A new estimate of how many bytes of commands this member can still store.
+    pub room: Option<u64>,
+    /// Whether the log can allocate no further space.
+    pub is_log_low: bool,
+    /// Whether its space suffices only for the writes in flight.
+    pub is_log_full: bool,
+    /// Whether files in use are deleted or replaced. The member then promises nothing about its log (D27).
+    pub has_unlinked_files: bool,
+}
+
 #[derive(Copy, Clone, Debug, Default)]
 struct Report {
     /// The value of [`Space::logged`] at which the member has no room left.
@@ -133,27 +146,23 @@ impl Space {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Records how many bytes of commands this member can still store, and tells its peers if that matters.
-    pub(crate) fn set_room(&mut self, bytes: u64) {
-        if bytes < AMPLE_BYTES || self.room().is_some() {
-            self.ctx.broadcast(&PeerMessage::Room { bytes });
-        }
-        if self.space.is_log_low {
-            self.ctx.broadcast(&PeerMessage::LogLow { is_low: true });
-        }
-        self.space.on_report(&self.ctx, self.ctx.config.me, bytes);
-    }
-
-    /// Records whether this member's log can allocate no further space, and tells its peers of a change.
-    pub(crate) fn set_log_low(&mut self, is_low: bool) {
-        if std::mem::replace(&mut self.space.is_log_low, is_low) != is_low {
+    /// Records the state of the volume, and tells the peers what matters to them. While its log is full, this member leaves
+    /// normal operation. It rejoins as it would after a restart.
+    pub(crate) fn on_space_status(&mut self, status: SpaceStatus) {
+        let is_low = status.is_log_low || status.is_log_full;
+        if std::mem::replace(&mut self.space.is_log_low, is_low) != is_low || is_low && status.room.is_some()
+        {
             self.ctx.broadcast(&PeerMessage::LogLow { is_low });
         }
-    }
-
-    /// Takes this member out of normal operation while its log `is_full`. It rejoins as it would after a restart.
-    pub(crate) fn set_log_full(&mut self, is_full: bool) {
-        self.space.is_log_full = is_full && !self.ctx.planted(PlantedBug::AppendBeyondAllocatedLog);
+        if let Some(bytes) = status.room {
+            if bytes < AMPLE_BYTES || self.room().is_some() {
+                self.ctx.broadcast(&PeerMessage::Room { bytes });
+            }
+            self.space.on_report(&self.ctx, self.ctx.config.me, bytes);
+        }
+        self.set_unlinked_files(status.has_unlinked_files);
+        self.space.is_log_full =
+            status.is_log_full && !self.ctx.planted(PlantedBug::AppendBeyondAllocatedLog);
         match self.state.role() {
             _ if !self.space.is_log_full => {}
             Role::Leader => self.change_view_to(self.state.next_view(), ViewChangeReason::Handover),

@@ -10,7 +10,7 @@ use crate::core::snapshot::SnapshotStream;
 use crate::core::{Action, Replica, Role};
 use crate::machine::StateMachine;
 
-/// Decides when a snapshot replaces the stored log.
+/// Measures the stored log that a snapshot would replace.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotTrigger {
     /// The payload bytes stored since the last snapshot, including the records of an on-disk state machine.
@@ -40,10 +40,13 @@ impl<M: StateMachine> Replica<M> {
         let entry = state.log().get(state.last_op()).expect("a batch was just appended").clone();
         trigger.bytes += entry.payload.len() as u64;
         self.space.on_logged(entry.payload.len());
+        self.unsynced.push(ctx.now, &entry);
         ctx.push(Action::LogAppend(entry));
-        if trigger.bytes >= ctx.config.snapshot_bytes {
-            self.store_snapshot();
-        }
+    }
+
+    /// Returns how much has been stored since the last snapshot.
+    pub(crate) fn bytes_since_snapshot(&self) -> u64 {
+        self.snapshot_trigger.bytes
     }
 
     /// Like [`Self::store_snapshot`], but also gives up the batches that would keep obsolete segments open.
@@ -131,13 +134,15 @@ impl<M: StateMachine> Replica<M> {
         let (previous, op) = (self.state.stored_op(), op.min(self.state.last_op()));
         if op > previous {
             self.state.mark_durable(op);
+            self.unsynced.on_synced(op);
             match self.state.role() {
                 Role::Follower => {
                     self.follower.sync_delay.on_synced(self.ctx.now, self.state.log(), op);
                     self.ctx.push(Action::Acknowledge { op });
                 }
                 Role::Leader => {
-                    self.leader.sync_race.on_synced(&self.ctx, op, self.leader.quorum_op);
+                    self.leader.sync_race.on_synced(&self.ctx, op);
+                    let previous = previous.max(self.state.commit());
                     self.pipeline.on_stored(self.ctx.now, previous, op, self.acks_after_sync());
                     self.commit_as_leader();
                 }

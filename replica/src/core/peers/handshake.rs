@@ -279,6 +279,7 @@ impl Peers {
     pub(crate) fn confirm(&mut self, ctx: &mut Context, state: &mut State, member: ReplicaId) {
         if let Some((storage_id, start)) = self[member].admitted.provisional.take() {
             self.store_identity(ctx, state, member, storage_id, start);
+            ctx.push(Action::ExpectIncarnation { peer: member, incarnation: start.incarnation });
         }
     }
 
@@ -290,17 +291,25 @@ impl Peers {
         storage_id: u32,
         start: KnownStart,
     ) {
+        let except = ReplicaSet::EMPTY.with(peer);
+        if state.may_serve_during_save(except) {
+            // No ack of the peer may count until its identity is stored.
+            ctx.push(Action::ExpectIncarnation { peer, incarnation: 0 });
+        }
         if storage_id != 0 && state.meta().fenced().contains(peer) {
             // `recover` has fenced (excluded) this member, so only its replacement gets here. Lift the fence
             // before storing the new storage ID; otherwise a crash in between would leave the replacement
             // fenced.
+            state.serve_during_save(ctx, except);
             state.update_meta(ctx, |meta| meta.set_fenced(meta.fenced().without(peer)));
         }
         if std::mem::replace(&mut self[peer].admission.storage_id, storage_id) != storage_id {
+            state.serve_during_save(ctx, except);
             ctx.push(Action::SaveMember { peer, storage_id });
         }
         let known = state.meta().starts.of_peer(peer, state.meta().peer_incarnation(peer));
         if (known.incarnation, known.id) != (start.incarnation, start.id) {
+            state.serve_during_save(ctx, except);
             state.update_meta(ctx, |meta| {
                 meta.set_peer_incarnation(peer, start.incarnation);
                 meta.starts.set_peer(peer, start);

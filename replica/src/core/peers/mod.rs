@@ -74,6 +74,8 @@ pub(crate) struct Activity {
     pub suspected_at: u64,
     /// When the peer last reported that it is waiting for the current view to start.
     pub waiting_at: u64,
+    /// When the peer last reported that it waits for its disk (D33).
+    pub syncing_at: u64,
     pub vote: Option<(Vote, Voters)>,
     pub recovery_response: Option<(View, Option<ViewStart>)>,
     /// The peer is recovering, and may copy the log that this replica has reported to it (D20).
@@ -89,6 +91,7 @@ impl Activity {
         Self {
             suspected_at: NEVER,
             waiting_at: NEVER,
+            syncing_at: NEVER,
             vote: None,
             recovery_response: None,
             may_copy_log: false,
@@ -146,6 +149,11 @@ impl Peer {
 
     pub(crate) fn is_backlogged(&self, ctx: &Context) -> bool {
         self.apply_delay_ns(ctx) > ctx.config.leader_timeout_ns
+    }
+
+    /// Whether the peer is waiting for a slow disk. An old report has expired, because such a member repeats it.
+    pub(crate) fn is_syncing(&self, ctx: &Context) -> bool {
+        ctx.is_within(self.activity.syncing_at, ctx.config.leader_timeout_ns)
     }
 
     pub(crate) fn on_state_differs(&mut self, now: u64) {

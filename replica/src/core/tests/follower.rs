@@ -211,7 +211,7 @@ fn missed_log_that_exceeds_the_room_is_replaced_by_a_snapshot() {
         (10, PlantedBug::FetchesLogThatDoesNotFit.into(), false),
     ] {
         let mut replica = connected(ReplicaConfig { plants, ..config(1, 3) });
-        replica.set_room(room);
+        replica.on_space_status(crate::core::SpaceStatus { room: Some(room), ..Default::default() });
         deliver(&mut replica, 0, 0, start_view(3, 0, 3, 3));
         replica.on_frozen(0, 0);
         let actions = deliver(&mut replica, 0, 0, batch_of(3, 0, 1, "v"));

@@ -164,8 +164,10 @@ fn slow_read_runs_once_despite_retries() {
 #[test]
 fn commits_and_snapshots_end_at_batch_boundaries() {
     let mut group = Group::new([1; 3]);
-    group.network.leader().update_config(|config| config.snapshot_bytes = 1);
-    group.run(500, 3);
+    for _ in 0..50 {
+        group.run(10, 3);
+        group.network.leader().store_snapshot();
+    }
     let (mut ends, mut snapshots) = (vec![op(0)], 0);
     for (_, action) in &group.network.history {
         let end = match action {

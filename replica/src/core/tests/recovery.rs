@@ -232,7 +232,7 @@ fn stored_log_triggers_one_snapshot_at_a_time() {
     let payload = payload(&[(1, 1, &set("a"))]);
     let entry = |at| LogEntry { view: View(1), first: op(at), last: op(at), payload: payload.clone() };
     let snapshot_bytes = 3 * payload.len() as u64;
-    let config = ReplicaConfig { incarnation: INCARNATION, durable: true, snapshot_bytes, ..config(2, 3) };
+    let config = ReplicaConfig { incarnation: INCARNATION, durable: true, ..config(2, 3) };
     let (view, log) = (View(1), vec![entry(1), entry(2)]);
     let stored = StoredState::Log { view, last_normal_view: view, snapshot: None, log };
     let mut replica = Replica::start(0, config, stored).unwrap();
@@ -242,6 +242,9 @@ fn stored_log_triggers_one_snapshot_at_a_time() {
     drain(&mut replica);
     let takes_snapshot = |replica: &mut Replica, now, at| {
         replica.on_logged(now, view, op(at), op(at), op(at - 1), &payload);
+        if replica.bytes_since_snapshot() >= snapshot_bytes {
+            replica.store_snapshot();
+        }
         drain(replica).iter().any(|action| matches!(action, Action::EncodeSnapshot(_)))
     };
     assert!(takes_snapshot(&mut replica, 0, 3));

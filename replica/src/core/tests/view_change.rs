@@ -307,34 +307,6 @@ fn in_view_change(me: u8, members: u8) -> Replica {
 }
 
 /// Returns the second in which the replica abandons view 1, while the `waiting` peers announce it.
-fn abandons_view_at(mut replica: Replica, waiting: &[u8]) -> u64 {
-    let has_left_view = |now: &u64| {
-        waiting.iter().for_each(|peer| drop(deliver(&mut replica, *now, *peer, start_view_change(1))));
-        replica.on_tick(*now);
-        replica.view() > View(1) || drain(&mut replica).contains(&Action::Freeze)
-    };
-    (100..1000).map(|step| step * 10 * MS).find(has_left_view).expect("the view times out") / SECOND
-}
-
-/// A member that took a second to persist the view needs longer still to persist its log.
-#[test]
-fn slow_disks_extend_view_change_timeout() {
-    let mut leader = in_view_change(1, 3);
-    deliver(&mut leader, SECOND, 2, do_view_change(1, vote(0, 0, 0)));
-    assert!(leader.is_leading());
-    assert_eq!(abandons_view_at(leader, &[]), 4);
-
-    for (waiting, second) in [([3, 4], 4), ([1, 3], 1)] {
-        let mut voter = in_view_change(2, 5);
-        deliver(&mut voter, SECOND, 1, start_view_change(1));
-        assert_eq!(
-            abandons_view_at(voter, &waiting),
-            second,
-            "a leader that keeps announcing is not syncing"
-        );
-    }
-}
-
 /// D27: the two members that know of the inherited op would leave only one copy of it.
 #[test]
 fn new_leader_commits_nothing_while_its_files_are_missing() {

@@ -12,6 +12,7 @@ use super::persistence::EventSink;
 use super::{Driver, DriverError, send_to};
 use crate::core::plant::PlantedBug;
 use crate::core::{Action, GateRole};
+use crate::storage::{Request, Save};
 use crate::wire::codec;
 
 impl Driver {
@@ -41,10 +42,7 @@ impl Driver {
     pub(super) fn execute_actions(&mut self) -> Result<(), DriverError> {
         let mut follows_batch = false;
         loop {
-            // A pending metadata write blocks all later actions.
-            if let Some(action) = self.persistence.pending.take()
-                && !self.persistence.save(action, &mut self.endpoint, &mut self.replica, &mut self.events)?
-            {
+            if !self.all_actions_executed() {
                 return Ok(());
             }
             // Sending or storing a batch gives the node's own sessions nothing to send. Checking takes a lock, which
@@ -74,7 +72,9 @@ impl Driver {
                 follows_batch = false;
                 continue;
             }
-            let Some(action) = self.replica.next_action() else { return Ok(()) };
+            let saves = &mut self.persistence.saves;
+            let Some(action) = saves.release().or_else(|| self.replica.next_action()) else { return Ok(()) };
+            let Some(action) = saves.pass(action) else { continue };
             follows_batch = matches!(action, Action::Prepare { .. } | Action::LogAppend(_));
             if let Some(observer) = &mut self.inbox.observer {
                 observer.action(&action);
@@ -83,7 +83,11 @@ impl Driver {
                 Action::Prepare { first, last, commit, payload } => {
                     let targets = self.replica.prepare_targets(last).intersection(self.peers);
                     let round = Round { targets, ..self.round(first, last, commit) };
-                    self.endpoint.elec_broadcast(&round, &payload)?;
+                    if self.replica.syncs_each_write() && !self.bugs.has(PlantedBug::LeaderCountsBeforeSync) {
+                        self.endpoint.broadcast_unsynced(&round, &payload)?;
+                    } else {
+                        self.endpoint.elec_broadcast(&round, &payload)?;
+                    }
                     self.unflushed_broadcasts.push(last);
                 }
                 Action::Resend { first, last, commit, payload, targets } => {
@@ -107,7 +111,7 @@ impl Driver {
                 Action::OpenGate { role, view, leader, last_op, .. } => {
                     if self.endpoint.is_log_pinned() {
                         // Once the gate is open, the kernel's acks cover the whole log, so it must be written first.
-                        self.persistence.storage.poll()?;
+                        self.persistence.refresh()?;
                     }
                     // The planted bug skipped the freeze before the view change, so the gate may still be open.
                     if self.bugs.has(PlantedBug::GateOpenAfterVote) {
@@ -126,15 +130,18 @@ impl Driver {
                     self.inbox.path_mtu.schedule_probe(self.peers);
                     self.freeze()?;
                 }
-                Action::SaveState { .. } | Action::SaveMeta(_) | Action::SaveMember { .. } => {
-                    self.persistence.pending = Some(action);
+                Action::ServeDuringSave { except } => self.persistence.saves.next_concerns = Some(except),
+                Action::SaveState { view, last_normal_view } => {
+                    self.begin_save(Save::Views { view, last_normal_view })?
                 }
-                Action::LogAppend(entry) => self.persistence.storage.enqueue(&entry)?,
+                Action::SaveMeta(meta) => self.begin_save(Save::Meta(meta.into()))?,
+                Action::SaveMember { peer, storage_id } => self.begin_save(Save::Member(peer, storage_id))?,
+                Action::LogAppend(entry) => self.persistence.storage.submit(Request::Append(entry))?,
                 Action::InstallLog { view, keep, snapshot, entries } => {
                     // The history record, which describes how this view started, must be durable before the view's log is (D17).
-                    self.persistence.save_history(&self.replica, self.timer.start_ns, true);
+                    self.persistence.save_history(&self.replica, self.timer.start_ns, true)?;
                     snapshot.iter().for_each(|(op, _)| self.persistence.snapshots.on_started(*op, None));
-                    self.persistence.storage.install(view, keep, snapshot, &entries)?;
+                    self.begin_save(Save::Log { view, keep, snapshot, entries })?;
                 }
                 Action::Acknowledge { op } if !self.persistence.acks_early && !self.has_unlinked_files() => {
                     self.endpoint.acknowledge(op)?
@@ -151,7 +158,7 @@ impl Driver {
                         self.encoder.start(snapshot);
                     } else {
                         self.persistence.snapshots.on_started(snapshot.op, Some(self.timer.start_ns));
-                        self.persistence.storage.write_snapshot(snapshot)?;
+                        self.persistence.storage.submit(Request::Snapshot(snapshot))?;
                     }
                 }
                 Action::ExpectIncarnation { peer, incarnation } => {
@@ -180,15 +187,8 @@ impl Driver {
     pub(super) fn freeze_gate(&mut self) -> Result<(), DriverError> {
         let now = self.endpoint.now_ns();
         let Self { endpoint, replica, inbox, persistence, events, local, .. } = self;
-        let mut sink = EventSink {
-            replica,
-            storage: &mut *persistence.storage,
-            inbox,
-            events,
-            local: local.as_mut(),
-            now,
-            result: Ok(()),
-        };
+        let mut sink =
+            EventSink { replica, persistence, inbox, events, local: local.as_mut(), now, result: Ok(()) };
         let frozen = endpoint.gate().freeze(&mut |event| sink.dispatch(&event));
         sink.result?;
         frozen?;

@@ -89,6 +89,17 @@ impl Inbox {
         }
     }
 
+    /// Queues the event if it is a status request, and discards it otherwise.
+    pub(super) fn keep_status_request(&mut self, event: &Event<'_>) {
+        if let Event::Message { from, payload, .. } = *event
+            && let Ok(Packet::StatusRequest { nonce, bytes }) = Packet::parse(payload)
+            && self.status_requests.len() < PENDING_REQUESTS_MAX
+            && from.port() != 0
+        {
+            self.status_requests.push_back(StatusRequest { from, nonce, bytes_max: bytes });
+        }
+    }
+
     pub(crate) fn dispatch(
         &mut self,
         replica: &mut Replica<impl StateMachine>,

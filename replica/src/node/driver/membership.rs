@@ -143,7 +143,11 @@ impl Driver {
     ) -> Result<(), DriverError> {
         let status = self.replica.on_recovery_request(request, authorized);
         self.execute_actions()?;
-        Ok(self.endpoint.send_message(from, &status.encode())?)
+        // The status must be on disk first. The coordinator repeats its request.
+        if self.all_actions_executed() {
+            self.endpoint.send_message(from, &status.encode())?;
+        }
+        Ok(())
     }
 
     fn on_inspection(

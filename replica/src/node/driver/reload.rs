@@ -191,7 +191,7 @@ impl Driver {
         if result.is_ok() {
             self.replica.set_request_timeout(group.timeouts.request_timeout_ms);
             let busy_poll = Duration::from_micros(group.timeouts.busy_poll_us);
-            self.endpoint.set_busy_poll(busy_poll);
+            self.sleep.busy_poll = busy_poll;
             self.local.iter().for_each(|local| local.transport.set_busy_poll(busy_poll));
             self.replica.update_config(|config| {
                 apply_timing(config, group);

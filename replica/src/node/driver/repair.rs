@@ -47,7 +47,7 @@ impl Driver {
         let has_state_files = self.replica.config().durable || self.persistence.state_dirs.is_some();
         let Some(volume) = self.volume.as_ref().filter(|_| has_state_files) else { return true };
         let Some(copying) = &self.copying else {
-            if !self.persistence.storage.has_obsolete_files() {
+            if !self.persistence.status.has_obsolete_files {
                 self.start_copying();
             }
             return false;

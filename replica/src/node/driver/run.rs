@@ -6,7 +6,7 @@
 //! which is called an *inline turn*. It locks the driver only for that turn, so a busy client thread delays
 //! neither timers nor packets.
 
-use std::os::fd::OwnedFd;
+use std::os::fd::AsFd;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -137,6 +137,11 @@ fn run_loop(
         }
         let Some((timeout, wake_policy)) = sleep_plan else { continue };
         let driver = host.driver();
+        if let Some(storage) = driver.persistence.storage.fd().filter(|_| !driver.all_actions_executed()) {
+            // Packets and local requests stay queued, so they must not end this sleep.
+            sleep(storage, timeout.min(sleep_max))?;
+            continue;
+        }
         let (timeout, local) = (timeout.min(sleep_max), &mut driver.local);
         if local.as_ref().is_some_and(|local| local.transport.was_rung()) {
             rung_at = Some(Instant::now());
@@ -165,9 +170,9 @@ fn run_loop(
     }
 }
 
-pub(super) fn sleep(readiness: &OwnedFd, timeout: Duration) -> Result<(), DriverError> {
-    let timeout = Timespec::try_from(timeout).expect("less than a second");
-    match poll(&mut [PollFd::new(readiness, PollFlags::IN)], Some(&timeout)) {
+pub(super) fn sleep(readiness: impl AsFd, timeout: Duration) -> Result<(), DriverError> {
+    let timeout = Timespec::try_from(timeout).expect("the timeout is short");
+    match poll(&mut [PollFd::new(&readiness, PollFlags::IN)], Some(&timeout)) {
         Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
         Err(error) => Err(io_error("poll")(error.into())),
     }

@@ -85,7 +85,7 @@ impl Shutdown {
                 // The member may have been elected while it waited for the commit.
                 driver.transfer_leadership();
                 if result.is_none() && driver.replica.applied() >= *op {
-                    if !driver.replica.has_changed_after(driver.persistence.snapshot_op) {
+                    if !driver.replica.has_changed_after(driver.persistence.status.snapshot) {
                         return true;
                     }
                     let (reply, receiver) = oneshot::channel();

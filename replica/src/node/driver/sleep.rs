@@ -36,11 +36,13 @@ fn until_next_poll(now_ns: u64, member: usize, members: usize, port: u16) -> Dur
 pub(super) struct SleepPlanner {
     log_slots: u64,
     idle_polls: u32,
+    /// The setting `busy_poll_us`.
+    pub busy_poll: Duration,
 }
 
 impl SleepPlanner {
-    pub(crate) fn new(log_slots: u32) -> Self {
-        Self { log_slots: log_slots.into(), idle_polls: 0 }
+    pub(crate) fn new(log_slots: u32, busy_poll: Duration) -> Self {
+        Self { log_slots: log_slots.into(), idle_polls: 0, busy_poll }
     }
 
     /// Returns whether the follower polls on a timer and need not be woken for each op.
@@ -56,12 +58,15 @@ impl SleepPlanner {
     /// the local calls.
     pub(crate) fn plan(
         &mut self,
-        endpoint: &Endpoint,
+        endpoint: &mut Endpoint,
         replica: &Replica<impl StateMachine>,
         persistence: &Persistence,
         events: usize,
         retry_at: Option<Instant>,
     ) -> Option<(Duration, WakePolicy)> {
+        // A sync takes too long to be worth the CPU time of polling.
+        let awaits_sync = replica.syncs_each_write() && replica.is_storing() && !replica.has_reads();
+        endpoint.set_busy_poll(if awaits_sync { Duration::ZERO } else { self.busy_poll });
         let now = endpoint.now_ns();
         let until_deadline = [replica.next_deadline(), persistence.delayed_until]
             .into_iter()
@@ -126,7 +131,7 @@ mod tests {
     #[test]
     fn acks_never_wait_for_the_timer() {
         for idle_polls in [0, IDLE_POLLS] {
-            let planner = SleepPlanner { log_slots: 16, idle_polls };
+            let planner = SleepPlanner { log_slots: 16, idle_polls, busy_poll: Duration::ZERO };
             assert!(!planner.polls_on_timer(true, false), "the first op wakes a follower that must sync");
             assert!(planner.polls_on_timer(true, true), "later ops share the next sync");
             assert_eq!(planner.polls_on_timer(false, false), idle_polls == 0, "an idle follower is woken");

@@ -1,6 +1,6 @@
 //! The snapshots that a member stores: the application's requests for one, and their statistics.
 //!
-//! The volume's watch starts a requested snapshot, because it knows whether one fits (D28).
+//! The [space policy](super::space) starts a requested snapshot, because it knows whether one fits (D28).
 
 use std::time::Duration;
 
@@ -94,9 +94,9 @@ impl Driver {
         let (persistence, now) = (&self.persistence, self.timer.start_ns);
         let last = persistence.snapshots.last;
         let age_of_file = || self.volume.as_ref()?.report.snapshot_age;
-        (persistence.snapshot_op > OpNumber(0)).then(|| SnapshotStatus {
-            op: persistence.snapshot_op.0,
-            bytes: persistence.storage.snapshot_bytes(),
+        (persistence.status.snapshot > OpNumber(0)).then(|| SnapshotStatus {
+            op: persistence.status.snapshot.0,
+            bytes: persistence.status.snapshot_bytes,
             age: last.map(|(at, _)| Duration::from_nanos(now.saturating_sub(at))).or_else(age_of_file),
             duration: last.and_then(|(_, duration)| duration),
         })

@@ -55,8 +55,8 @@ impl Driver {
     }
 
     fn ack_status(&self) -> Option<AckStatus> {
-        let storage = &self.persistence.storage;
-        let status = || AckStatus::new(storage.sync_status(), storage.log_syncs(), ambient::now());
+        let storage = &self.persistence.status;
+        let status = || AckStatus::new(storage.sync, storage.log_syncs, ambient::now());
         self.replica.config().durable.then(status)
     }
 
@@ -87,7 +87,12 @@ impl Driver {
             syscalls: counters.syscalls + self.cpu_yields,
             ..counters
         };
-        Ok(NodeStatus { replica: self.replica.status(), node })
+        let mut replica = self.replica.status();
+        if self.replica.is_normal() && !self.all_actions_executed() {
+            // The member does not serve until its save ends.
+            replica.role = RoleName::ViewChange;
+        }
+        Ok(NodeStatus { replica, node })
     }
 
     fn unready_reason(&self) -> Option<String> {
@@ -100,7 +105,7 @@ impl Driver {
         if let failure @ Some(_) = self.volume_failure() {
             return failure;
         }
-        if self.diagnostics.is_disk_stalled(self.persistence.storage.sync_status()) {
+        if self.diagnostics.is_disk_stalled(self.persistence.status.sync) || self.is_saving() {
             return Some("the disk has stalled".into());
         }
         if let Some(transfer) = self.replica.transfer() {

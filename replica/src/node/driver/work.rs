@@ -53,8 +53,9 @@ pub(super) fn run_work<H: Host>(host: &mut H) -> Result<bool, H::Error> {
 /// Runs the pending work, executes the replica's actions and sends.
 pub(super) fn work_and_send<H: Host>(host: &mut H) -> Result<(), H::Error> {
     let driver = host.driver();
-    if driver.waits_for_syncs() && driver.has_work() {
-        // Start disk writes and send packets first, so that they overlap with applying ops.
+    if (driver.waits_for_syncs() || driver.persistence.state_dirs.is_some()) && driver.has_work() {
+        // Start disk writes and send packets first, so that they overlap with applying ops. A state machine on disk must
+        // also wait for the installation of a log (D15).
         driver.execute_actions()?;
         driver.send()?;
     }
@@ -122,8 +123,12 @@ impl Driver {
     }
 
     pub(super) fn has_work(&self) -> bool {
-        self.replica.has_job()
-            || (self.tasks.are_due(self.local_progress()) && !self.replica.is_job_running())
+        // The replica takes a new log for stored as soon as it asks for that (D15).
+        let may_apply =
+            self.all_actions_executed() || !self.is_saving() && self.persistence.state_dirs.is_none();
+        may_apply
+            && (self.replica.has_job()
+                || self.tasks.are_due(self.local_progress()) && !self.replica.is_job_running())
     }
 
     pub(super) fn start_work(&mut self) -> Option<Work> {

@@ -4,8 +4,6 @@ use electrode::types::ReplicaId;
 
 use super::site::Site;
 use super::{Operator, SECOND_MS};
-use crate::config::Durability;
-use crate::simulate::fault_profile::MS;
 use crate::simulate::machine::{Machine, RestartMode};
 use crate::simulate::volume::Confirmed;
 use crate::simulate::volume::OPERATOR_SEGMENT_BYTES;
@@ -16,8 +14,6 @@ use crate::storage::layout;
 
 /// The number of leader changes after which the log's size is checked.
 const LEADER_CHANGES: usize = 60;
-/// The delay of a slow leader's syncs, at which it does not time out yet. Slow followers have three quarters of it.
-const SLOW_SYNC_MS: u64 = 25;
 
 /// Returns the files whose names start with `prefix`, in order, except unfinished and damaged ones.
 pub(super) fn files_in_use(files: &SimFiles, prefix: &str) -> Vec<String> {
@@ -174,37 +170,6 @@ impl Operator {
     pub(super) fn acknowledges_within(&self, ms: u64) -> Result<bool, Violation> {
         let before = self.with(|site, _| site.oracle.acknowledged());
         self.wait_until(ms, |site, _| site.oracle.acknowledged() > before)
-    }
-
-    /// Slows down the disks of all voters, and then only the leader's. Only the latter may move the leadership, and it must.
-    pub(super) fn check_slow_disks(&mut self) -> Checked {
-        let Some(voters) = self.voters_and_leader().filter(|voters| voters.len() > 2) else { return Ok(()) };
-        let leader = voters[voters.len() - 1];
-        if self.with(|_, world| world.profile.durability == Durability::Process) {
-            // Commits wait for syncs only while the group could not outlast one more failure.
-            self.stop(&voters[..(voters.len() - 1) / 2])?;
-        }
-        let set_delay = |slow: &[usize]| {
-            self.log(format_args!("the disks of {slow:?} are slow"));
-            self.with(|site, world| {
-                for voter in &voters {
-                    let delay_ms = if *voter == leader { SLOW_SYNC_MS } else { SLOW_SYNC_MS * 3 / 4 };
-                    let delay_ns = if slow.contains(voter) { delay_ms * MS } else { 0 };
-                    world.nodes[site.seats[*voter].host].completion_delay_ns = delay_ns;
-                }
-            });
-        };
-        let handovers =
-            |site: &Site, world: &_| site.replica(world, leader).map(|it| it.slow_disk_handovers());
-        let before = self.with(|site, world| handovers(site, world));
-        set_delay(&voters);
-        let has_left = self.wait_until(20 * SECOND_MS, |site, world| handovers(site, world) > before)?;
-        Self::require(leader, !has_left, "hands over although all disks are slow")?;
-        set_delay(&[leader]);
-        let has_left = self.wait_until(60 * SECOND_MS, |site, world| site.leader(world) != Some(leader))?;
-        set_delay(&[]);
-        Self::require(leader, has_left, "leads on the only slow disk")?;
-        self.repair()
     }
 
     /// Changes the leader more often than snapshots are due. The stored logs must not grow with the number of changes.

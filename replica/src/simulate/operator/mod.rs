@@ -22,7 +22,8 @@
 //! | `copies` | groups that serve from an older copy, and the return of a member that knows better (C17, C19) |
 //! | `divergence` | the alarm about a member whose state machine differs (C26) |
 //! | `repairs` | members whose states are known to differ, and restarts with changed rules (C26) |
-//! | `disks` | changed bits, deleted and replaced files, the size of the log (C27), and slow volumes (C28) |
+//! | `disks` | changed bits, deleted and replaced files, and the size of the log (C27) |
+//! | `slow_disks` | the progress of a group whose disks are slow, uneven or stalled (C28) |
 //! | `space` | volumes that fill up (C28) |
 //! | `upgrades` | a rolling upgrade that adds a command (C30) |
 //! | `incidents` | draws the history and the faults of a seed |
@@ -49,6 +50,7 @@ mod procedures;
 mod repairs;
 mod restores;
 mod site;
+mod slow_disks;
 mod space;
 mod status_checks;
 mod steering;

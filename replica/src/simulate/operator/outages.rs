@@ -178,7 +178,7 @@ impl Operator {
             Outage::AsLoadBegins => {
                 self.pause_writes()?;
                 let set_sync_delay = |world: &mut World, ms| {
-                    world.nodes.iter_mut().for_each(|machine| machine.sync_delay_ns = ms * MS);
+                    world.nodes.iter_mut().for_each(|machine| machine.disk.delay_ns = (ms * MS, ms * MS));
                 };
                 self.with(|site, world| {
                     set_sync_delay(world, 15);

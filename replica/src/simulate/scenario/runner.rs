@@ -201,7 +201,7 @@ impl Runner {
             }
             Command::CorruptSynced(node) => return world.damage(*node, World::corrupt_last_batch),
             Command::TearLastBatch(node) => return world.damage(*node, World::tear_last_batch),
-            Command::SlowDisk { node, ms } => world.nodes[*node].sync_delay_ns = ms * MS,
+            Command::SlowDisk { node, ms } => world.nodes[*node].disk.delay_ns = (ms * MS, ms * MS),
             Command::BootstrapAgain(nodes) => return world.bootstrap_again(nodes),
             Command::Demote(node) => world.request_removal(*node, false),
             Command::Remove(node) => {

@@ -2,17 +2,16 @@
 
 use std::io::{Read, Take};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::sync::mpsc;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use bytes::Bytes;
-use electrode::types::{OpNumber, ReplicaId, View};
+use electrode::types::OpNumber;
 
-use super::history::{HistoryFile, HistoryRecord};
+use super::history::HistoryFile;
 use super::journal::Journal;
-use super::queue::{Command, InstallRequest, QUEUED_BYTES_MAX, Queue, Shared};
+use super::queue::{Command, Queue, Shared};
+use super::saver::Saver;
 use super::snapshot_file::{self, SnapshotRef};
 use super::space::LogSpace;
 use super::staging::StagingArea;
@@ -23,27 +22,26 @@ use super::watermark::Watermark;
 use super::worker::{Housekeeper, Writer};
 use super::{FileNumbers, Options, Owner, record};
 use crate::ambient;
-use crate::core::ReplicaMeta;
 use crate::core::log::LogEntry;
-use crate::core::snapshot::{Snapshot, Staging};
+use crate::core::snapshot::Staging;
 use crate::core::stored_batches::StoredBatches;
 use crate::platform::lower_thread_priority;
 use crate::storage::files::Files;
+use crate::storage::saving::Saving;
 use crate::storage::state_file::StateFile;
-use crate::storage::{Durability, Progress, Storage, StorageError, SyncPolicy, SyncStatus, meta_file};
+use crate::storage::{Completion, Durability, Request, Save, Status, Storage, StorageError};
 use crate::util::lock;
 
 /// The limits of a [`ShortWrite`]: its payload, and the time that the previous group commit took.
 const SHORT_WRITE_BYTES_MAX: usize = 256 << 10;
-pub(crate) const SHORT_WRITE_TIME_MAX: Duration = Duration::from_millis(2);
+const SHORT_WRITE_TIME_MAX: Duration = Duration::from_millis(2);
 
 /// The storage for durability `disk` and `process`.
 pub(super) struct DiskStorage {
-    files: Arc<dyn Files>,
-    state: StateFile,
     shared: Arc<Shared>,
-    workers: Workers,
-    staging: StagingArea,
+    saver: Arc<Saver>,
+    saving: Saving<Option<OpNumber>>,
+    threads: Vec<JoinHandle<()>>,
     space: LogSpace,
     owner: Owner,
     /// The snapshot with which the storage was opened.
@@ -56,18 +54,10 @@ pub(super) struct DiskStorage {
     /// Last op that was reported as durable.
     reported: OpNumber,
     loss_window: Duration,
-    status: SyncStatus,
+    /// In `process` mode, the last op that was reported as synced.
+    synced: OpNumber,
     /// Whether, in `process` mode, somebody waits for the next sync, so that writes must not wait for a poll.
     syncs_at_once: bool,
-}
-
-struct Workers {
-    threads: Vec<JoinHandle<()>>,
-    writer: Arc<Mutex<Writer>>,
-    has_writer_thread: bool,
-    syncer: Arc<Mutex<Syncer>>,
-    /// Whether each poll writes the log without a sync, as in `process` mode.
-    writes_on_poll: bool,
 }
 
 /// Queued writes that the caller can commit on its own thread; see [`Storage::short_write`].
@@ -79,7 +69,7 @@ impl ShortWrite {
     pub fn run(self) {
         // If the writer's thread has the lock, it looks at the queue again before it sleeps.
         if let Ok(mut writer) = self.0.try_lock() {
-            writer.commit_queued();
+            writer.commit_queued(u64::MAX);
         }
     }
 }
@@ -97,6 +87,18 @@ impl Stepper {
     /// Writes and syncs the queued records as one group. Returns whether there were any.
     pub fn write(&self) -> bool {
         step(&self.writer)
+    }
+
+    /// Returns how many commands have been queued since the storage was opened.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn queued(&self) -> u64 {
+        lock(&self.syncer).shared.lock().queued
+    }
+
+    /// Like [`Self::write`], but leaves out what was queued after [`Self::queued`] returned `total`.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn write_until(&self, total: u64) {
+        lock(&self.writer).step_until(total);
     }
 
     /// Runs the background sync.
@@ -146,15 +148,6 @@ impl Stepper {
 }
 
 impl DiskStorage {
-    /// While files are deleted, the replica must neither acknowledge early nor report further ops as synced (D27).
-    fn set_status(&mut self, mut status: SyncStatus) {
-        status.has_unlinked_files = self.files.has_unlinked_files();
-        if status.has_unlinked_files {
-            (status.synced, status.acks_early) = (status.synced.min(self.status.synced), false);
-        }
-        self.status = status;
-    }
-
     pub(super) fn start(
         files: Arc<dyn Files>,
         owner: Owner,
@@ -175,7 +168,6 @@ impl DiskStorage {
         let writes_on_poll = mode == Durability::Process;
         let acks_after_sync = mark.as_ref().is_some_and(|file| file.mark.acks_after_sync);
         let backlog = Backlog::new(journal.end(), progress, acks_after_sync, loss_window);
-        let status = backlog.status();
         let shared = Arc::new(
             Shared::new(progress, backlog, !writes_on_poll).map_err(io_error("creating an eventfd for"))?,
         );
@@ -236,15 +228,16 @@ impl DiskStorage {
             syncer: Arc::clone(&syncer),
         });
         let has_writer_thread = !stepped && !writes_on_poll;
-        let workers = Workers { threads, writer, has_writer_thread, syncer, writes_on_poll };
+        let (state, staging) = (state.into(), staging.into());
+        let saver =
+            Saver { files, state, staging, shared: Arc::clone(&shared), writer, has_writer_thread, syncer };
         let end = progress.durable;
         Ok((
             Self {
-                files,
-                state,
                 shared,
-                workers,
-                staging,
+                saver: Arc::new(saver),
+                saving: Saving::NONE,
+                threads,
                 space,
                 owner,
                 initial_snapshot,
@@ -253,261 +246,171 @@ impl DiskStorage {
                 must_wake: false,
                 reported: end,
                 loss_window,
-                status,
+                synced: end,
                 syncs_at_once: false,
             },
             stepper,
         ))
     }
 
-    /// Like [`Self::flush`], but also syncs the log in `process` mode.
-    fn flush_to_disk(&self) -> Result<(), StorageError> {
-        self.flush()?;
-        if self.workers.writes_on_poll {
-            lock(&self.workers.syncer).step(false);
-        }
-        self.wait(|_| true)
-    }
-
-    /// Waits until `ready` returns true or the storage fails.
-    fn wait(&self, ready: impl Fn(&Queue) -> bool) -> Result<(), StorageError> {
-        self.lock_when(ready).map(drop)
-    }
-
-    /// Like [`Self::wait`], but keeps the queue locked.
-    fn lock_when(&self, ready: impl Fn(&Queue) -> bool) -> Result<MutexGuard<'_, Queue>, StorageError> {
-        let mut queue = self.shared.lock();
-        loop {
-            if let Some(error) = &queue.failed {
-                return Err(error.clone());
-            }
-            if ready(&queue) {
-                return Ok(queue);
-            }
-            queue = if self.workers.has_writer_thread {
-                queue.is_awaited = true;
-                self.shared.wake_writer();
-                wait(&self.shared.done, queue)
-            } else {
-                drop(queue);
-                step(&self.workers.writer);
-                self.shared.lock()
-            };
+    /// Writes the log on this thread, without a sync, as in `process` mode. A running save may hold the writer for a sync.
+    fn write_unsynced(&self) {
+        if !self.shared.has_writer() && !self.saving.is_running() {
+            step(&self.saver.writer);
         }
     }
 
-    /// Fails the storage, unless the driver can repeat the write. Each attempt writes a whole new file (D5).
-    fn on_metadata_error(&self, error: &StorageError) {
-        if !error.is_out_of_space() {
-            self.shared.fail(error.clone());
+    fn on_saved(&mut self, new_end: Option<OpNumber>) {
+        if let Some(end) = new_end {
+            (self.end, self.reported) = (end, end);
         }
-    }
-
-    /// Waits for all commands that are queued now.
-    fn flush(&self) -> Result<(), StorageError> {
-        let queued = self.shared.lock().queued;
-        self.wait(|queue| queue.done >= queued)
     }
 }
 
 impl Storage for DiskStorage {
-    fn save_state(&mut self, view: View, last_normal_view: View) -> Result<(), StorageError> {
-        self.flush_to_disk()?;
-        self.state.save(&*self.files, view, last_normal_view).inspect_err(|e| self.on_metadata_error(e))
-    }
-
-    fn save_member(&mut self, peer: ReplicaId, storage_id: u32) -> Result<(), StorageError> {
-        self.wait(|_| true)?;
-        self.state.save_peer(&*self.files, peer, storage_id).inspect_err(|e| self.on_metadata_error(e))
-    }
-
-    fn save_meta(&mut self, meta: &ReplicaMeta) -> Result<(), StorageError> {
-        self.wait(|_| true)?;
-        if self.workers.writes_on_poll {
-            // Sync the log first, so that a power loss cannot keep the cluster ID, voters or addresses but lose the ops that set them.
-            self.flush_to_disk()?;
+    fn submit(&mut self, request: Request) -> Result<(), StorageError> {
+        if matches!(request, Request::SyncPolicy(_)) {
+            self.saver.flush()?;
         }
-        meta_file::write(&*self.files, meta).inspect_err(|e| self.on_metadata_error(e))
-    }
-
-    fn save_history(&mut self, record: &HistoryRecord, sync: bool) {
-        let mut queue = self.shared.lock();
-        self.must_wake |= queue.commands.is_empty();
-        queue.push(Command::History { record: record.clone(), sync });
+        let mut queue = self.shared.lock_running()?;
+        match request {
+            Request::Append(entry) => {
+                let LogEntry { first, last, .. } = entry;
+                if first != self.end.next() || last < first {
+                    return Err(StorageError::NotContiguous { first, last, end: self.end });
+                }
+                self.space.on_queued(record::entry_bytes(&entry));
+                self.must_wake |= queue.commands.is_empty();
+                queue.push(Command::Append(entry));
+                self.end = last;
+            }
+            Request::History(record, sync) => {
+                self.must_wake |= queue.commands.is_empty();
+                queue.push(Command::History { record, sync });
+            }
+            Request::Save(save) => {
+                let (saver, shared) = (Arc::clone(&self.saver), Arc::clone(&self.shared));
+                self.saving.start(move || saver.save(save), move || shared.signal(&mut shared.lock()));
+            }
+            Request::Snapshot(snapshot) => {
+                queue.snapshot = Some(snapshot);
+                if !queue.can_start_snapshot() {
+                    queue.backlog.delays_snapshot = true;
+                    self.shared.syncer_wakeup.notify_one();
+                }
+                self.shared.housekeeper_wakeup.notify_one();
+            }
+            Request::SyncPolicy(policy) => {
+                (queue.backlog.policy, self.syncs_at_once) = (policy, policy.delay.is_zero());
+                self.shared.syncer_wakeup.notify_one();
+            }
+            Request::SpaceLow(is_low) => {
+                drop(queue);
+                let unused = self.space.set_closed(is_low);
+                self.shared.delete(&mut self.shared.lock(), unused);
+            }
+        }
+        Ok(())
     }
 
     fn start_writing(&mut self) {
         if !std::mem::take(&mut self.must_wake) {
             return;
         }
-        if self.syncs_at_once && !self.workers.has_writer_thread {
-            step(&self.workers.writer);
+        if self.syncs_at_once {
+            self.write_unsynced();
         } else if !self.shared.lock().commands.is_empty() {
             self.shared.wake_writer();
         }
     }
 
     fn short_write(&self) -> Option<ShortWrite> {
-        if !self.must_wake || !self.workers.has_writer_thread {
+        if !self.must_wake || !self.saver.has_writer_thread {
             return None;
         }
         let queue = self.shared.lock();
         let is_writer_idle = queue.done + queue.commands.len() as u64 == queue.queued;
         let is_short = queue.bytes <= SHORT_WRITE_BYTES_MAX && queue.commit_time <= SHORT_WRITE_TIME_MAX;
         (is_writer_idle && is_short && !queue.commands.is_empty())
-            .then(|| ShortWrite(Arc::clone(&self.workers.writer)))
+            .then(|| ShortWrite(Arc::clone(&self.saver.writer)))
     }
 
-    fn enqueue(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
-        let LogEntry { first, last, .. } = *entry;
-        if first != self.end.next() || last < first {
-            return Err(StorageError::NotContiguous { first, last, end: self.end });
+    fn poll(&mut self) -> Result<Status, StorageError> {
+        self.write_unsynced();
+        let mut status = self.shared.poll()?;
+        // D27: what was written to a deleted file is not durable, and the replica must not acknowledge early.
+        let has_unlinked_files = self.saver.files.has_unlinked_files();
+        let mut needs_sync = false;
+        if let Some(sync) = &mut status.sync {
+            sync.has_unlinked_files = has_unlinked_files;
+            if has_unlinked_files {
+                (sync.synced, sync.acks_early) = (sync.synced.min(self.synced), false);
+            }
+            self.synced = sync.synced;
+            // D12: report only synced ops while the oldest unsynced write is older than the loss window, so that
+            // a leader commits nothing more.
+            let is_overdue =
+                || sync.unsynced_since.is_some_and(|since| ambient::elapsed(since) > self.loss_window);
+            needs_sync = status.durable != self.reported && (!sync.acks_early || is_overdue());
         }
-        let mut queue = self.lock_when(|queue| queue.bytes < QUEUED_BYTES_MAX)?;
-        self.space.on_queued(record::entry_bytes(entry));
-        let was_empty = queue.commands.is_empty();
-        queue.push(Command::Append(entry.clone()));
-        drop(queue);
-        self.must_wake |= was_empty;
-        self.end = last;
-        Ok(())
+        if !has_unlinked_files {
+            self.reported = if needs_sync { self.reported.max(self.synced) } else { status.durable };
+        }
+        Ok(Status { durable: self.reported, ..status })
     }
 
-    fn install(
-        &mut self,
-        view: View,
-        keep: OpNumber,
-        snapshot: Option<(OpNumber, Bytes)>,
-        entries: &[LogEntry],
-    ) -> Result<(), StorageError> {
-        let snapshot = snapshot.map(|(op, bytes)| (op, self.staging.take(op, bytes)));
-        self.wait(|_| true)?;
-        let (done, result) = mpsc::channel();
-        let install = InstallRequest { view, keep, snapshot, entries: entries.to_vec(), done };
-        self.shared.push(&mut self.shared.lock(), Command::Install(install));
-        self.flush_to_disk()?;
-        let progress = result.recv().expect("the writer replies before it marks a command as done")?;
-        (self.end, self.reported) = (progress.durable, progress.durable);
-        Ok(())
+    fn next_completion(&mut self) -> Option<Completion> {
+        match self.saving.take() {
+            Some(result) => Some(Completion::Saved(result.map(|end| self.on_saved(end)))),
+            None => self.shared.lock().snapshot_failure.take(),
+        }
+    }
+
+    fn fd(&self) -> Option<BorrowedFd<'_>> {
+        Some(self.shared.fd.as_fd())
+    }
+
+    fn save(&mut self, save: Save) -> Result<(), StorageError> {
+        self.saver.save(save).map(|end| self.on_saved(end))
     }
 
     fn open_snapshot(&mut self) -> Result<Option<Take<Box<dyn Read>>>, StorageError> {
         let Some(snapshot) = self.initial_snapshot.take() else { return Ok(None) };
-        Ok(Some(snapshot_file::open(&*self.files, self.owner, snapshot)?.take(snapshot.bytes)))
+        Ok(Some(snapshot_file::open(&*self.saver.files, self.owner, snapshot)?.take(snapshot.bytes)))
     }
 
     fn stored_batches(&self) -> StoredBatches {
         self.stored_batches.clone()
     }
 
-    fn snapshot_staging(&self) -> Staging {
-        self.staging.staging(&self.files, &self.shared)
-    }
-
-    fn write_snapshot(&mut self, snapshot: Box<Snapshot>) -> Result<(), StorageError> {
-        let mut queue = self.shared.lock();
-        if let Some(error) = &queue.failed {
-            return Err(error.clone());
-        }
-        queue.snapshot = Some(snapshot);
-        if !queue.can_start_snapshot() {
-            queue.backlog.delays_snapshot = true;
-            self.shared.syncer_wakeup.notify_one();
-        }
-        self.shared.housekeeper_wakeup.notify_one();
-        Ok(())
-    }
-
-    fn snapshot_failure(&mut self) -> Option<String> {
-        self.shared.lock().snapshot_error.take()
-    }
-
-    fn take_snapshot_overflow(&mut self) -> bool {
-        std::mem::take(&mut self.shared.lock().has_snapshot_overflow)
-    }
-
-    fn has_obsolete_files(&self) -> bool {
-        let queue = self.shared.lock();
-        queue.backlog.has_obsolete_files() || !queue.garbage.is_empty()
-    }
-
     fn log_space(&self) -> Option<LogSpace> {
         Some(self.space.clone())
     }
 
-    fn set_space_low(&mut self, is_low: bool) {
-        let unused = self.space.set_closed(is_low);
-        self.shared.delete(&mut self.shared.lock(), unused);
-    }
-
-    fn snapshot_bytes(&self) -> u64 {
-        self.shared.lock().snapshot_bytes
-    }
-
-    fn is_snapshot_premature(&self) -> bool {
-        self.shared.lock().is_snapshot_premature
-    }
-
-    fn poll(&mut self) -> Result<Progress, StorageError> {
-        if self.workers.writes_on_poll {
-            step(&self.workers.writer);
-        }
-        let (progress, status) = self.shared.poll()?;
-        self.set_status(status);
-        // D12: report only synced ops while the oldest unsynced write is older than the loss window, so that
-        // a leader commits nothing more.
-        let is_overdue =
-            || self.status.unsynced_since.is_some_and(|since| ambient::elapsed(since) > self.loss_window);
-        // D27: what was written to a deleted file is not durable.
-        if progress.durable != self.reported && !self.status.has_unlinked_files {
-            let needs_sync = self.workers.writes_on_poll && (!self.status.acks_early || is_overdue());
-            self.reported = if needs_sync { self.reported.max(self.status.synced) } else { progress.durable };
-        }
-        Ok(Progress { durable: self.reported, ..progress })
-    }
-
-    fn set_sync_policy(&mut self, policy: SyncPolicy) -> Result<(), StorageError> {
-        self.flush()?;
-        let mut queue = self.shared.lock();
-        (queue.backlog.policy, self.syncs_at_once) = (policy, policy.delay.is_zero());
-        let status = queue.backlog.status();
-        drop(queue);
-        self.set_status(status);
-        self.shared.syncer_wakeup.notify_one();
-        Ok(())
-    }
-
-    fn sync_status(&self) -> Option<SyncStatus> {
-        self.workers.writes_on_poll.then_some(self.status)
-    }
-
-    fn log_syncs(&self) -> u64 {
-        self.shared.lock().log_syncs
+    fn snapshot_staging(&self) -> Staging {
+        lock(&self.saver.staging).staging(&self.saver.files, &self.shared)
     }
 
     fn end(&mut self) {
+        self.saving.join();
         self.shared.lock().closing = true;
         self.shared.wake_all();
-        let has_threads = !self.workers.threads.is_empty();
-        for thread in self.workers.threads.drain(..) {
+        let has_threads = !self.threads.is_empty();
+        for thread in self.threads.drain(..) {
             // The panic hook has already reported any panic of the thread.
             let _ = thread.join();
         }
-        if self.workers.writes_on_poll {
-            while step(&self.workers.writer) {}
+        if !self.shared.has_writer() {
+            while step(&self.saver.writer) {}
         }
         if has_threads {
-            lock(&self.workers.syncer).step(true);
+            lock(&self.saver.syncer).step(true);
             // Only older releases need the trimming, so its failure loses nothing.
-            let mut writer = lock(&self.workers.writer);
+            let mut writer = lock(&self.saver.writer);
             if self.shared.lock().failed.is_none() {
                 let _ = writer.journal.trim();
             }
         }
-    }
-
-    fn fd(&self) -> Option<BorrowedFd<'_>> {
-        Some(self.shared.fd.as_fd())
     }
 }
 

@@ -108,7 +108,7 @@ impl Journal {
         self.snapshot.map_or(0, |(snapshot, _)| snapshot.bytes)
     }
 
-    /// See [`crate::storage::Storage::is_snapshot_premature`].
+    /// See [`crate::storage::Status::is_snapshot_premature`].
     pub(super) fn is_snapshot_premature(&self) -> bool {
         self.snapshot.is_some_and(|(snapshot, _)| self.replay_bytes < snapshot.bytes)
     }
@@ -127,7 +127,7 @@ impl Journal {
         self.put(|to, salt, synced| record::put_entry(to, salt, synced, entry, false))
     }
 
-    /// Replaces the log's suffix; see [`crate::storage::Storage::install`]. The change is durable after the
+    /// Replaces the log's suffix; see [`crate::storage::Save::Log`]. The change is durable after the
     /// next commit. Replay ignores it unless all its records are present.
     pub(super) fn install(
         &mut self,

@@ -52,6 +52,7 @@ mod open;
 mod queue;
 mod record;
 mod replay;
+mod saver;
 mod segment;
 mod snapshot_file;
 mod space;
@@ -73,8 +74,6 @@ use std::time::Duration;
 
 use electrode::types::{OpNumber, ReplicaId};
 
-#[cfg(feature = "simulation")]
-pub(crate) use handle::SHORT_WRITE_TIME_MAX;
 pub(crate) use handle::ShortWrite;
 pub use handle::Stepper;
 pub(crate) use history::HistoryRecord;

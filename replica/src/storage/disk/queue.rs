@@ -13,10 +13,7 @@ use super::syncer::Backlog;
 use crate::core::log::LogEntry;
 use crate::core::snapshot::Snapshot;
 use crate::platform::EventFd;
-use crate::storage::{Progress, StorageError, SyncStatus};
-
-/// The limit on queued payload bytes. Beyond it, the replica blocks.
-pub(super) const QUEUED_BYTES_MAX: usize = 64 << 20;
+use crate::storage::{Completion, Progress, Status, StorageError};
 
 /// Work for the writer, in order.
 pub(super) enum Command {
@@ -26,7 +23,7 @@ pub(super) enum Command {
     History { record: super::HistoryRecord, sync: bool },
 }
 
-/// A request to replace the log after op `keep` ([`crate::storage::Storage::install`]), with its reply channel.
+/// A request to replace the log after op `keep` ([`crate::storage::Save::Log`]), with its reply channel.
 pub(super) struct InstallRequest {
     pub(super) view: View,
     pub(super) keep: OpNumber,
@@ -55,10 +52,8 @@ pub(super) struct Queue {
     pub(super) failed: Option<StorageError>,
     /// The next snapshot to write. A newer one replaces it.
     pub(super) snapshot: Option<Box<Snapshot>>,
-    /// Why the last snapshot could not be written, until that is reported.
-    pub(super) snapshot_error: Option<String>,
-    /// Whether a snapshot did not fit, until that is reported.
-    pub(super) has_snapshot_overflow: bool,
+    /// Why the last snapshot was not stored, until that is reported.
+    pub(super) snapshot_failure: Option<Completion>,
     /// Files to be removed, in order.
     pub(super) garbage: VecDeque<String>,
     pub(super) backlog: Backlog,
@@ -114,8 +109,7 @@ impl Shared {
                 snapshot_bytes: 0,
                 failed: None,
                 snapshot: None,
-                snapshot_error: None,
-                has_snapshot_overflow: false,
+                snapshot_failure: None,
                 garbage: VecDeque::new(),
                 backlog,
                 closing: false,
@@ -133,6 +127,12 @@ impl Shared {
     /// Locks the queue. Ignores poisoning, because the queue is never left inconsistent.
     pub(super) fn lock(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Locks the queue, unless the storage has failed.
+    pub(super) fn lock_running(&self) -> Result<MutexGuard<'_, Queue>, StorageError> {
+        let queue = self.lock();
+        queue.failed.clone().map_or(Ok(queue), Err)
     }
 
     pub(super) fn wake_all(&self) {
@@ -185,13 +185,22 @@ impl Shared {
         self.wake_all();
     }
 
-    /// Returns the progress, and clears the descriptor.
-    pub(super) fn poll(&self) -> Result<(Progress, SyncStatus), StorageError> {
+    /// Returns the status, and clears the descriptor.
+    pub(super) fn poll(&self) -> Result<Status, StorageError> {
         let mut queue = self.lock();
         if queue.is_signalled {
             queue.is_signalled = false;
             self.fd.take().expect("the counter was one");
         }
-        queue.failed.clone().map_or(Ok((queue.progress, queue.backlog.status())), Err)
+        let status = Status {
+            durable: queue.progress.durable,
+            snapshot: queue.progress.snapshot,
+            snapshot_bytes: queue.snapshot_bytes,
+            is_snapshot_premature: queue.is_snapshot_premature,
+            has_obsolete_files: queue.backlog.has_obsolete_files() || !queue.garbage.is_empty(),
+            log_syncs: queue.log_syncs,
+            sync: (!self.has_writer).then(|| queue.backlog.status()),
+        };
+        queue.failed.clone().map_or(Ok(status), Err)
     }
 }

@@ -47,19 +47,19 @@ fn a_snapshot_is_premature_until_the_log_outgrows_the_last_one() {
     let files = SimFiles::new();
     let entry = |op| LogEntry { payload: vec![1; 10_000].into(), ..model::batch(op, op, op) };
     let (mut opened, stepper) = model::open(&files).unwrap();
-    assert!(!opened.storage.is_snapshot_premature());
+    assert!(!opened.storage.poll().unwrap().is_snapshot_premature);
     (1..=9).for_each(|op| opened.storage.append(&entry(op)).unwrap());
     opened.storage.write_snapshot(crate::storage::whole::snapshot(OpNumber(8), vec![2; 25_000])).unwrap();
     while stepper.run_housekeeping() || stepper.write() {}
-    assert!(opened.storage.is_snapshot_premature());
+    assert!(opened.storage.poll().unwrap().is_snapshot_premature);
 
     // Neither a restart nor a view change resets the count of log bytes since the snapshot.
     drop(opened);
     let (mut opened, stepper) = model::open(&files).unwrap();
-    assert!(opened.storage.is_snapshot_premature());
+    assert!(opened.storage.poll().unwrap().is_snapshot_premature);
     opened.storage.install(View(1), OpNumber(9), None, &[entry(10)]).unwrap();
-    assert!(opened.storage.is_snapshot_premature());
+    assert!(opened.storage.poll().unwrap().is_snapshot_premature);
     opened.storage.append(&entry(11)).unwrap();
     stepper.write();
-    assert!(!opened.storage.is_snapshot_premature());
+    assert!(!opened.storage.poll().unwrap().is_snapshot_premature);
 }

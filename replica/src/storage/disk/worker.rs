@@ -20,7 +20,7 @@ use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::core::snapshot::Snapshot;
 use crate::machine::panic_message;
 use crate::storage::files::Files;
-use crate::storage::{Durability, Progress, StorageError};
+use crate::storage::{Completion, Durability, Progress, StorageError};
 
 /// Writes the log.
 pub(super) struct Writer {
@@ -38,7 +38,12 @@ pub(super) struct Writer {
 impl Writer {
     /// Like [`Self::commit_queued`], but also wakes the replica.
     pub(super) fn step(&mut self) -> bool {
-        let has_committed = self.commit_queued();
+        self.step_until(u64::MAX)
+    }
+
+    /// Like [`Self::step`], but stops once `total` commands are done since the storage was opened.
+    pub(super) fn step_until(&mut self, total: u64) -> bool {
+        let has_committed = self.commit_queued(total);
         if has_committed && self.shared.has_writer() {
             self.shared.signal(&mut self.shared.lock());
         }
@@ -47,14 +52,16 @@ impl Writer {
     }
 
     /// Commits all queued commands as one group. Returns false if there were none or the storage has failed.
-    pub(super) fn commit_queued(&mut self) -> bool {
+    pub(super) fn commit_queued(&mut self, total: u64) -> bool {
         let commands = {
             let mut queue = self.shared.lock();
-            if queue.failed.is_some() || queue.commands.is_empty() {
+            let count = total.saturating_sub(queue.done).min(queue.commands.len() as u64) as usize;
+            if queue.failed.is_some() || count == 0 {
                 return false;
             }
             queue.bytes = 0;
-            std::mem::take(&mut queue.commands)
+            let later = queue.commands.split_off(count);
+            std::mem::replace(&mut queue.commands, later)
         };
         let (count, end, started) =
             (commands.len() as u64, self.journal.end(), (self.mode == Durability::Disk).then(Instant::now));
@@ -160,7 +167,7 @@ impl Housekeeper {
             Ok(None) => true,
             Err(SnapshotWriteError::State(error)) => {
                 let mut queue = self.shared.lock();
-                queue.snapshot_error = Some(error.to_string());
+                queue.snapshot_failure = Some(Completion::SnapshotFailed(error.to_string()));
                 self.shared.signal(&mut queue);
                 true
             }
@@ -168,7 +175,7 @@ impl Housekeeper {
                 if error.is_out_of_space() && !self.plants.has(PlantedBug::UnfittingSnapshotIsFatal) =>
             {
                 let mut queue = self.shared.lock();
-                queue.has_snapshot_overflow = true;
+                queue.snapshot_failure = Some(Completion::SnapshotDiscarded);
                 self.shared.signal(&mut queue);
                 true
             }

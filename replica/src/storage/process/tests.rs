@@ -144,18 +144,20 @@ fn power_loss_takes_no_acknowledged_op_unnoticed() {
         let (Opened { mut storage, .. }, stepper) = open_simulated(&files).unwrap();
         storage.save_state(View(3), View(3)).unwrap();
         files.fault_at(files.operations() + seed % 100, Fault::Stops);
-        let mut acknowledged = OpNumber(0);
+        let mut last = storage.poll().unwrap();
         let run = (1..).try_for_each(|op| {
             storage.append(&entry(OpNumber(op)))?;
             match rng.u8(..3) {
-                0 => storage
-                    .set_sync_policy(SyncPolicy { acks_after_sync: rng.bool(), delay: Duration::ZERO })?,
+                0 => {
+                    let policy = SyncPolicy { acks_after_sync: rng.bool(), delay: Duration::ZERO };
+                    storage.submit(crate::storage::Request::SyncPolicy(policy))?;
+                }
                 1 => _ = stepper.sync_if_urgent(),
                 _ => {}
             }
-            storage.poll().map(|progress| acknowledged = progress.durable)
+            storage.poll().map(|status| last = status)
         });
-        let status = storage.sync_status().filter(|_| run.is_err()).unwrap();
+        let (acknowledged, status) = (last.durable, last.sync.filter(|_| run.is_err()).unwrap());
         let files = files.fork();
         files.lose_power(&mut rng);
         // The next start may lose power too.

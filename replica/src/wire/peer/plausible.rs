@@ -114,6 +114,7 @@ impl PeerMessage {
             | Self::Unused8
             | Self::Room { .. }
             | Self::LogLow { .. }
+            | Self::Syncing
             | Self::FeatureLevel { .. }
             | Self::AutoRecovery(_)
             | Self::Challenge { .. }

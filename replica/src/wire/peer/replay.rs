@@ -28,6 +28,7 @@ impl PeerMessage {
             | Self::Backlog { .. }
             | Self::Room { .. }
             | Self::LogLow { .. }
+            | Self::Syncing
             | Self::FeatureLevel { .. }
             | Self::StateDiffers { .. }
             | Self::ExpectsState(_)

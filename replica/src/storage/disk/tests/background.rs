@@ -14,13 +14,13 @@ use crate::storage::Durability;
 use crate::storage::disk::queue::QUEUED_BYTES_MAX;
 use crate::storage::files::{FileWriter, Files, SimFiles};
 use crate::storage::whole::open_files;
-use crate::storage::{Opened, Progress, Storage, StorageError};
+use crate::storage::{Completion, Opened, Request, Save, Status, Storage, StorageError};
 
 fn open(files: impl Files + 'static) -> Opened {
     open_files(Arc::new(files), Durability::Disk, ID, HASH, true).unwrap()
 }
 
-fn wait_for_progress(storage: &mut dyn Storage) -> Result<Progress, StorageError> {
+fn wait_for_progress(storage: &mut dyn Storage) -> Result<Status, StorageError> {
     let fd = storage.fd().expect("a descriptor");
     rustix::event::poll(&mut [PollFd::new(&fd, PollFlags::IN)], None).unwrap();
     storage.poll()
@@ -118,32 +118,23 @@ impl Files for SlowFiles {
 }
 
 #[test]
-fn slow_disk_applies_backpressure() {
+fn no_request_waits_for_a_stalled_disk() {
     let files = SlowFiles::default();
     let mut opened = open(files.clone());
+    let storage = &mut *opened.storage;
     files.block_syncs(true);
-    const BATCH_BYTES: usize = 1 << 20;
-    let payload = Bytes::from(vec![1; BATCH_BYTES]);
-    let (queued, count) = std::sync::mpsc::channel();
-    let batches = (5 * QUEUED_BYTES_MAX / 2 / BATCH_BYTES) as u64;
-    let appender = std::thread::spawn(move || {
-        for op in (1..=batches).map(OpNumber) {
-            let entry = LogEntry { view: View(0), first: op, last: op, payload: payload.clone() };
-            opened.storage.append(&entry).unwrap();
-            queued.send(()).unwrap();
-        }
-        opened
-    });
-    // The storage accepts only the batches being written plus one full queue. On a slow host the count may be lower.
-    let mut sent = 0;
-    while count.recv_timeout(std::time::Duration::from_millis(300)).is_ok() {
-        sent += 1;
-    }
+    storage.append(&batch(1, 1, 1)).unwrap();
+    storage.submit(Request::Save(Save::Views { view: View(2), last_normal_view: View(1) })).unwrap();
+    storage.append(&batch(2, 2, 2)).unwrap();
+    assert_eq!(storage.poll().unwrap().durable, OpNumber(0));
+    assert!(storage.next_completion().is_none());
     files.block_syncs(false);
-    let mut opened = appender.join().unwrap();
-    while wait_for_progress(&mut *opened.storage).unwrap().durable < OpNumber(batches) {}
-    let limit = 2 * QUEUED_BYTES_MAX / BATCH_BYTES + 1;
-    assert!(sent <= limit, "{sent} batches queued for a stalled disk");
+    let completion =
+        std::iter::repeat_with(|| wait_for_progress(storage).map(|_| storage.next_completion()).unwrap());
+    assert!(matches!(completion.flatten().next(), Some(Completion::Saved(Ok(())))));
+    assert!(storage.poll().unwrap().durable >= OpNumber(1), "the save follows the earlier batch");
+    drop(opened);
+    assert_eq!(open(files).persisted.view, View(2));
 }
 
 #[test]

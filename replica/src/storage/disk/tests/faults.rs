@@ -8,7 +8,7 @@ use fastrand::Rng;
 
 use super::model::{LogModel, batch, is_state_file_error, open, snapshot_at, snapshot_of, state_at};
 use crate::storage::files::{Fault, SimFiles};
-use crate::storage::{Opened, Progress, StorageError};
+use crate::storage::{Completion, Opened, StorageError};
 
 /// Builds a fully synced log of nine ops, of which 1..=4 are committed.
 fn example() -> (SimFiles, LogModel) {
@@ -189,12 +189,13 @@ fn snapshot_encoding_failure_is_not_fatal() {
     for (state, reason) in states {
         storage.write_snapshot(state).unwrap();
         assert!(stepper.run_housekeeping());
-        let failure = storage.snapshot_failure().unwrap();
+        let Some(Completion::SnapshotFailed(failure)) = storage.next_completion() else { panic!("{reason}") };
         assert!(failure.contains(reason), "{failure}");
-        assert_eq!(storage.snapshot_failure(), None, "once");
+        assert!(storage.next_completion().is_none(), "once");
         assert_eq!(names(), before, "no file remains");
     }
     storage.write_snapshot(snapshot_of(5, |out| out.write_all(b"all of it"))).unwrap();
     while stepper.run_housekeeping() || stepper.write() {}
-    assert_eq!(storage.poll().unwrap(), Progress { durable: OpNumber(9), snapshot: OpNumber(5) });
+    let status = storage.poll().unwrap();
+    assert_eq!((status.durable, status.snapshot), (OpNumber(9), OpNumber(5)));
 }

@@ -16,7 +16,7 @@ use crate::core::{LogState, SyncPolicy};
 use crate::storage::disk::{self, Options, Owner, Stepper, record, segment};
 use crate::storage::files::{BLOCK_BYTES, Fault, Files, RealFiles, SimFiles, UNFINISHED};
 use crate::storage::layout;
-use crate::storage::{Durability, IfEmpty, Opened, StorageError, whole};
+use crate::storage::{Durability, IfEmpty, Opened, Request, StorageError, whole};
 
 const OWNER: Owner = Owner { id: ID, config_hash: HASH };
 const SEGMENT_BYTES: u64 = 4 * BLOCK_BYTES as u64;
@@ -145,7 +145,9 @@ fn clean_stop_removes_old_contents_for_older_releases() {
     for mode in MODES {
         let files = SimFiles::new();
         let (Opened { mut storage, .. }, _) = open(files.clone(), mode, PlantedBugs::NONE, false).unwrap();
-        storage.set_sync_policy(SyncPolicy { acks_after_sync: true, delay: Duration::ZERO }).unwrap();
+        storage
+            .submit(Request::SyncPolicy(SyncPolicy { acks_after_sync: true, delay: Duration::ZERO }))
+            .unwrap();
         let scan = |tolerance| {
             segment::scan(&files, OWNER, layout::segment_number(&last_segment(&files)).unwrap(), tolerance)
         };
@@ -310,7 +312,7 @@ fn full_volume_keeps_no_free_segments() {
     wal.compact().unwrap();
     assert!(free_segments(&files) > 1);
     files.remove(files.list().unwrap().iter().find(|name| name.ends_with(UNFINISHED)).unwrap()).unwrap();
-    wal.opened.storage.set_space_low(true);
+    wal.opened.storage.submit(Request::SpaceLow(true)).unwrap();
     wal.fill(2);
     wal.compact().unwrap();
     assert_eq!(free_segments(&files), 0);

@@ -12,7 +12,7 @@ use crate::core::{LogClaim, LogState};
 use crate::storage::disk::{LogSpace, Options, POOL_UNITS, SEGMENT_UNITS, Stepper};
 use crate::storage::files::{Fault, Files, SimFiles, UNFINISHED};
 use crate::storage::layout;
-use crate::storage::{Durability, Opened, StorageError, ballast, whole};
+use crate::storage::{Durability, Opened, Request, StorageError, ballast, whole};
 
 struct Wal {
     /// The tests add each appended entry to `opened.log`, which is thus the expected log.
@@ -134,7 +134,7 @@ fn long_fetched_log_is_installed_in_the_space_that_was_claimed() {
     files.set_free_bytes(Some(70_000));
     assert!(wal.space.claim(54_000));
     files.overfill();
-    wal.opened.storage.set_space_low(true);
+    wal.opened.storage.submit(Request::SpaceLow(true)).unwrap();
     wal.stepper.run_housekeeping();
     wal.install(&lengths).unwrap();
     files.kill();

@@ -1,0 +1,52 @@
+//! Runs a save on a thread of its own. Saves are rare, and must delay neither the driver nor the log's writer.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::mpsc::{Receiver, channel};
+use std::thread::{self, JoinHandle};
+
+use super::StorageError;
+
+/// The save that is running, if any, and its result of type `T`.
+pub(super) struct Saving<T>(Option<(Receiver<Result<T, StorageError>>, Option<JoinHandle<()>>)>);
+
+fn thread_error(source: io::Error) -> StorageError {
+    StorageError::io("running the thread", "save".into())(source)
+}
+
+impl<T: Send + 'static> Saving<T> {
+    pub(super) const NONE: Self = Self(None);
+
+    /// Starts `save`, and calls `wake` once its result can be taken.
+    pub(super) fn start(
+        &mut self,
+        save: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
+        wake: impl FnOnce() + Send + 'static,
+    ) {
+        assert!(!self.is_running(), "saves run one at a time");
+        let (sender, result) = channel();
+        let on_failure = sender.clone();
+        let run = move || {
+            let saved = catch_unwind(AssertUnwindSafe(save));
+            _ = sender.send(saved.unwrap_or_else(|_| Err(thread_error(io::Error::other("it panicked")))));
+            wake();
+        };
+        let thread = thread::Builder::new().name("save".into()).spawn(run);
+        self.0 = Some((result, thread.map_err(|error| on_failure.send(Err(thread_error(error)))).ok()));
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.0.is_some()
+    }
+
+    pub(super) fn take(&mut self) -> Option<Result<T, StorageError>> {
+        let result = self.0.as_ref()?.0.try_recv().ok()?;
+        self.join();
+        Some(result)
+    }
+
+    /// Waits for the thread, which keeps the directory locked.
+    pub(super) fn join(&mut self) {
+        self.0.take().and_then(|(_, thread)| thread).into_iter().for_each(|thread| _ = thread.join());
+    }
+}
