@@ -260,7 +260,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 133);
+        assert_eq!(PlantedBug::ALL.len(), 139);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

@@ -15,7 +15,7 @@ use crate::core::snapshot::Staging;
 use crate::core::stored_batches::StoredBatches;
 use crate::storage::disk::LogSpace;
 use crate::storage::files::Fault;
-use crate::storage::{Completion, Durability, Request, Save, ShortWrite, Status, Storage, StorageError};
+use crate::storage::{Completion, Durability, Request, Save, Status, Storage, StorageError};
 
 /// A save syncs the log, a file and its directory.
 const SYNCS_PER_SAVE: usize = 3;
@@ -209,10 +209,6 @@ impl Storage for WatchedStorage {
     fn start_writing(&mut self) {
         self.inner.start_writing();
         lock(&self.shared).schedule_background(self.node);
-    }
-
-    fn short_write(&self) -> Option<ShortWrite> {
-        None
     }
 
     fn poll(&mut self) -> Result<Status, StorageError> {

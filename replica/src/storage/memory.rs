@@ -11,8 +11,7 @@ use super::files::Files;
 use super::saving::Saving;
 use super::state_file::{StateFile, host_entropy};
 use super::{
-    Completion, IfEmpty, Opened, Persisted, Request, Save, ShortWrite, Status, Storage, StorageError,
-    ballast, meta_file,
+    Completion, IfEmpty, Opened, Persisted, Request, Save, Status, Storage, StorageError, ballast, meta_file,
 };
 use crate::core::ReplicaMeta;
 use crate::core::identity::Entropy;
@@ -108,10 +107,6 @@ impl Storage for MemoryStorage {
     }
 
     fn start_writing(&mut self) {}
-
-    fn short_write(&self) -> Option<ShortWrite> {
-        None
-    }
 
     fn poll(&mut self) -> Result<Status, StorageError> {
         Ok(Status::default())

@@ -43,7 +43,7 @@ use electrode::types::{OpNumber, ReplicaId, View};
 
 pub(crate) use crate::config::Durability;
 pub(crate) use crate::core::{SyncPolicy, SyncStatus};
-pub(crate) use disk::{HistoryRecord, ShortWrite};
+pub(crate) use disk::HistoryRecord;
 pub use error::StorageError;
 pub use layout::STATE_FILE;
 pub(crate) use machine_file::check_machine;
@@ -182,10 +182,6 @@ pub trait Storage: Send {
 
     /// Starts writing the batches that are queued.
     fn start_writing(&mut self);
-
-    /// Returns the queued writes if they are so few, and the disk so fast, that waking a thread for them would
-    /// take a noticeable share of their time. The caller must then run the result or call [`Self::start_writing`].
-    fn short_write(&self) -> Option<ShortWrite>;
 
     /// Returns the status. After a background error, this and all other calls fail (D5).
     fn poll(&mut self) -> Result<Status, StorageError>;

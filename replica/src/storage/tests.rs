@@ -51,11 +51,11 @@ fn storage_ids_survive_restart() {
     let mut opened = open_memory(dir.path(), true).unwrap();
     let storage_id = opened.persisted.storage_id;
     assert_eq!(storage_id, opened.persisted.incarnation);
-    opened.storage.save_member(ReplicaId(2), 7).unwrap();
+    opened.storage.save(super::Save::Member(ReplicaId(2), 7)).unwrap();
     drop(opened);
     let mut opened = open_memory(dir.path(), false).unwrap();
     assert!(opened.is_first_start, "no view was saved yet");
-    opened.storage.save_member(ReplicaId(0), 5).unwrap();
+    opened.storage.save(super::Save::Member(ReplicaId(0), 5)).unwrap();
     opened.storage.save_state(View(1), View(0)).unwrap();
     drop(opened);
     let opened = open_memory(dir.path(), false).unwrap();

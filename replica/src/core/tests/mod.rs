@@ -49,6 +49,7 @@ mod replay;
 mod resend;
 mod resume;
 mod rollback;
+mod slow_disks;
 mod timers;
 mod versions;
 mod view_change;

@@ -306,15 +306,44 @@ fn in_view_change(me: u8, members: u8) -> Replica {
     replica
 }
 
-/// Returns the second in which the replica abandons view 1, while the `waiting` peers announce it.
+/// Returns the second in which the replica abandons view 1, while the `waiting` peers announce it and one is `syncing`.
+fn abandons_view_at(mut replica: Replica, waiting: &[u8], syncing: Option<u8>) -> u64 {
+    let has_left_view = |now: &u64| {
+        waiting.iter().for_each(|peer| drop(deliver(&mut replica, *now, *peer, start_view_change(1))));
+        syncing.iter().for_each(|peer| drop(deliver(&mut replica, *now, *peer, PeerMessage::Syncing)));
+        replica.on_tick(*now);
+        replica.view() > View(1) || drain(&mut replica).contains(&Action::Freeze)
+    };
+    (100..2000).map(|step| step * 10 * MS).find(has_left_view).unwrap_or(20 * SECOND) / SECOND
+}
+
+/// D33
+#[test]
+fn election_waits_for_syncing_members_unless_others_are_quicker() {
+    for (syncing, second) in [(Some(2), 20), (None, 1)] {
+        let mut leader = in_view_change(1, 3);
+        deliver(&mut leader, SECOND, 2, do_view_change(1, vote(0, 0, 0)));
+        assert!(leader.is_leading());
+        assert_eq!(abandons_view_at(leader, &[], syncing), second);
+    }
+    for (own_save_ns, waiting, second) in
+        [(100 * MS, &[3, 4][..], 4), (SECOND, &[3, 4], 12), (MS, &[3, 4], 1), (MS, &[3], 20)]
+    {
+        let mut voter = in_view_change(2, 5);
+        voter.on_saved(SECOND, own_save_ns);
+        deliver(&mut voter, SECOND, 1, start_view_change(1));
+        assert_eq!(abandons_view_at(voter, waiting, Some(1)), second, "{own_save_ns} ns, with {waiting:?}");
+    }
+}
+
 /// D27: the two members that know of the inherited op would leave only one copy of it.
 #[test]
 fn new_leader_commits_nothing_while_its_files_are_missing() {
-    for (plants, early_commit) in [(PlantedBugs::NONE, 0), (PlantedBug::CommitDespiteMissingFiles.into(), 1)]
+    for (plants, early_commit) in [(PlantedBugs::NONE, 0), (PlantedBug::CommitDespiteMissingFiles.into(), 2)]
     {
         let mut replica = connected(ReplicaConfig { durable: true, plants, ..config(1, 3) });
         replica.on_logged(0, View(0), op(1), op(1), op(0), &payload(&[(1, 1, &set("v"))]));
-        replica.set_unlinked_files(true);
+        replica.on_space_status(crate::core::SpaceStatus { has_unlinked_files: true, ..Default::default() });
         receive(&mut replica, MS, 2, PeerMessage::StartViewChange { view: View(1) });
         replica.on_frozen(MS, 0);
         let vote = Vote { last_normal_view: View(0), last_op: op(0), commit: op(0) };
@@ -323,7 +352,7 @@ fn new_leader_commits_nothing_while_its_files_are_missing() {
         assert!(replica.is_leading());
         replica.on_quorum(2 * MS, op(2));
         assert_eq!(replica.commit(), op(early_commit));
-        replica.set_unlinked_files(false);
-        assert_eq!(replica.commit(), op(1));
+        replica.on_space_status(Default::default());
+        assert_eq!(replica.commit(), op(2));
     }
 }

@@ -17,16 +17,11 @@ use crate::core::plant::PlantedBug;
 use crate::machine::StateMachine;
 use crate::machine::on_disk::Directories;
 use crate::storage::{
-    Completion, HistoryRecord, KernelLog, Request, ShortWrite, Status, Storage, StorageError, SyncPolicy,
-    SyncStatus,
+    Completion, HistoryRecord, KernelLog, Request, Status, Storage, StorageError, SyncPolicy, SyncStatus,
 };
 
 /// The minimum time between two writes of the commit number.
 const HISTORY_INTERVAL_NS: u64 = 10_000_000;
-/// For this long after a read, the storage's thread does all writes, so that reads do not wait for a sync.
-const READ_PRIORITY_NS: u64 = 1_000_000_000;
-/// The storage's thread also does all writes after a job of the state machine that took longer than this.
-const QUICK_JOB_NS: u64 = 100_000;
 
 /// Receives the endpoint's events, and stores drained log entries. A storage error stops the replica.
 pub(super) struct EventSink<'a> {
@@ -81,12 +76,8 @@ pub(super) struct Persistence {
     replay_end: OpNumber,
     /// Whether the endpoint acknowledges on receipt. Otherwise the driver does, after the sync.
     pub acks_early: bool,
-    /// Whether this step leaves a short write to the run loop, instead of waking the storage's thread.
-    pub defers_short_write: bool,
     /// Until when the queued writes wait for the rest of their group. It is decided again in each step.
     pub delayed_until: Option<u64>,
-    /// The number of reads that this replica has accepted or confirmed, and until when writes make way for further ones.
-    reads: (u64, u64),
     sync_policy: Option<SyncPolicy>,
     handled_sync: Option<SyncStatus>,
     pinned_log: Option<KernelLog>,
@@ -114,9 +105,7 @@ impl Persistence {
             has_snapshot_overflow: false,
             replay_end: replica.log().last_op(),
             acks_early,
-            defers_short_write: false,
             delayed_until: None,
-            reads: (0, 0),
             sync_policy: None,
             handled_sync: None,
             pinned_log,
@@ -204,18 +193,15 @@ impl Persistence {
 
     pub(crate) fn start_writing(&mut self, replica: &Replica<impl StateMachine>, now: u64) {
         self.delayed_until = if self.acks_early { None } else { replica.sync_delayed_until(now) };
-        if self.delayed_until.is_some() {
-            return;
-        }
-        if !self.defers_short_write || self.storage.short_write().is_none() {
+        if self.delayed_until.is_none() {
             self.storage.start_writing();
         }
     }
 }
 
-static X_SHORT: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| std::env::var("X_SHORT").is_ok());
 impl Driver {
     pub(super) fn poll_storage(&mut self, now: u64) -> Result<(), DriverError> {
+        let before = self.persistence.status.durable;
         self.poll_completions(now)?;
         let Self { persistence, replica, .. } = self;
         let is_storing = replica.is_storing() || persistence.saves.is_running();
@@ -225,6 +211,8 @@ impl Driver {
             persistence.report(replica, now);
             if replica.is_leading() && replica.syncs_each_write() {
                 self.endpoint.confirm_sync(replica.confirmed_op(replica.config().me));
+                // The followers' syncs end at about the same time, so their acks are worth polling for.
+                self.endpoint.count_events(usize::from(persistence.status.durable != before));
             }
         }
         Ok(())
@@ -253,42 +241,6 @@ impl Driver {
             "cannot create a snapshot: {reason}; this replica cannot serve state transfers or compact its log on disk"
         ));
         self.persistence.snapshots.fail_requests(&SnapshotError::Failed(reason));
-    }
-
-    /// Decides whether the next step may leave a short write to the run loop. That saves two thread switches, but
-    /// the driver does nothing else during the sync, and the write waits for the step's state machine calls.
-    pub(super) fn defer_short_write(&mut self) {
-        self.persistence.defers_short_write = !self.persistence.acks_early
-            && !self.replica.is_leading()
-            && self.all_actions_executed()
-            && *X_SHORT
-            && !self.serves_reads()
-            && self.replica.last_job_ns() <= QUICK_JOB_NS;
-    }
-
-    /// Whether reads have recently depended on this thread: this replica's own, or those of a member whose query the
-    /// kernel has left to this process.
-    fn serves_reads(&mut self) -> bool {
-        let (now, (reads, reads_until)) = (self.timer.start_ns, &mut self.persistence.reads);
-        if std::mem::replace(reads, self.replica.reads_accepted() + self.endpoint.tails_sent()) != *reads {
-            *reads_until = now + READ_PRIORITY_NS;
-        }
-        now < *reads_until
-    }
-
-    /// Takes the write that the last step has deferred, or hands it to the storage's thread.
-    pub(super) fn take_short_write(&mut self) -> Option<ShortWrite> {
-        if !std::mem::take(&mut self.persistence.defers_short_write)
-            || self.persistence.delayed_until.is_some()
-        {
-            return None;
-        }
-        // The first read may have arrived during the step.
-        let write = self.persistence.storage.short_write().filter(|_| !self.serves_reads());
-        if write.is_none() {
-            self.persistence.storage.start_writing();
-        }
-        write
     }
 
     /// In `process` mode, brings the endpoint and the storage in line with the replica's sync policy (D19).

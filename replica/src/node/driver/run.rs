@@ -129,13 +129,7 @@ fn run_loop(
         }
         let Some(sleep_max) = control(driver) else { return Ok(()) };
         driver.poll_reload();
-        driver.defer_short_write();
-        let sleep_plan = step(&mut host)?;
-        if let Some(write) = host.driver().take_short_write() {
-            host.run_unlocked(|_| write.run())?;
-            continue;
-        }
-        let Some((timeout, wake_policy)) = sleep_plan else { continue };
+        let Some((timeout, wake_policy)) = step(&mut host)? else { continue };
         let driver = host.driver();
         if let Some(storage) = driver.persistence.storage.fd().filter(|_| !driver.all_actions_executed()) {
             // Packets and local requests stay queued, so they must not end this sleep.

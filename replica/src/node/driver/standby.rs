@@ -3,7 +3,6 @@
 //! A hand-off to an apply thread would cost more than a round over the fast path. So the driver's thread runs
 //! application code itself, but unlocks the driver for that time. The standby thread checks periodically, and
 //! takes over the event loop if the same job (a run of state machine calls) is in progress for a whole check interval.
-//! A short write to the log counts as a job too, so that a stalled disk does not block the protocol.
 
 use std::os::fd::OwnedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -93,7 +92,6 @@ impl Driver {
         // Consumes a late doorbell signal, which would keep the descriptor readable.
         self.local.iter_mut().for_each(|local| _ = local.consumer.park());
         self.unpark();
-        self.persistence.defers_short_write = false;
         self.endpoint.wake_up();
         let Some(sleep_max) = control(self) else { return Ok(None) };
         self.poll_reload();

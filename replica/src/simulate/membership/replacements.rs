@@ -154,6 +154,7 @@ impl Series {
     /// Waits until all voters are healthy, then pauses the leader until the client has found the next one.
     fn fail_over(&self) -> Result<(), String> {
         lock(&self.shared).faults_ended = true;
+        lock(&self.shared).nodes.iter_mut().for_each(|machine| machine.disk = Default::default());
         let (mut leader, mut healthy_ms) = (0, 0);
         self.run_until("the recovery of all voters", STEP_NS, |world| {
             let is_healthy = world.checker.voters().iter().all(|voter| {

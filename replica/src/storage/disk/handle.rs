@@ -32,10 +32,6 @@ use crate::storage::state_file::StateFile;
 use crate::storage::{Completion, Durability, Request, Save, Status, Storage, StorageError};
 use crate::util::lock;
 
-/// The limits of a [`ShortWrite`]: its payload, and the time that the previous group commit took.
-const SHORT_WRITE_BYTES_MAX: usize = 256 << 10;
-const SHORT_WRITE_TIME_MAX: Duration = Duration::from_millis(2);
-
 /// The storage for durability `disk` and `process`.
 pub(super) struct DiskStorage {
     shared: Arc<Shared>,
@@ -58,20 +54,6 @@ pub(super) struct DiskStorage {
     synced: OpNumber,
     /// Whether, in `process` mode, somebody waits for the next sync, so that writes must not wait for a poll.
     syncs_at_once: bool,
-}
-
-/// Queued writes that the caller can commit on its own thread; see [`Storage::short_write`].
-#[must_use]
-pub struct ShortWrite(Arc<Mutex<Writer>>);
-
-impl ShortWrite {
-    /// Writes and syncs the queued records. The storage's descriptor does not report that, so poll afterwards.
-    pub fn run(self) {
-        // If the writer's thread has the lock, it looks at the queue again before it sleeps.
-        if let Ok(mut writer) = self.0.try_lock() {
-            writer.commit_queued(u64::MAX);
-        }
-    }
 }
 
 /// Runs the background work on demand, for deterministic tests and simulations. Nothing becomes durable
@@ -317,22 +299,11 @@ impl Storage for DiskStorage {
         if !std::mem::take(&mut self.must_wake) {
             return;
         }
-        if self.syncs_at_once {
+        if self.syncs_at_once && !self.shared.has_writer() {
             self.write_unsynced();
         } else if !self.shared.lock().commands.is_empty() {
             self.shared.wake_writer();
         }
-    }
-
-    fn short_write(&self) -> Option<ShortWrite> {
-        if !self.must_wake || !self.saver.has_writer_thread {
-            return None;
-        }
-        let queue = self.shared.lock();
-        let is_writer_idle = queue.done + queue.commands.len() as u64 == queue.queued;
-        let is_short = queue.bytes <= SHORT_WRITE_BYTES_MAX && queue.commit_time <= SHORT_WRITE_TIME_MAX;
-        (is_writer_idle && is_short && !queue.commands.is_empty())
-            .then(|| ShortWrite(Arc::clone(&self.saver.writer)))
     }
 
     fn poll(&mut self) -> Result<Status, StorageError> {

@@ -74,7 +74,6 @@ use std::time::Duration;
 
 use electrode::types::{OpNumber, ReplicaId};
 
-pub(crate) use handle::ShortWrite;
 pub use handle::Stepper;
 pub(crate) use history::HistoryRecord;
 pub(super) use open::{FoundLog, open};

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::sync::mpsc::Sender;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use electrode::types::{OpNumber, View};
 
@@ -34,13 +33,9 @@ pub(super) struct InstallRequest {
 
 pub(super) struct Queue {
     pub(super) commands: VecDeque<Command>,
-    /// Payload bytes in `commands`.
-    pub(super) bytes: usize,
     /// The total numbers of queued and of completed commands.
     pub(super) queued: u64,
     pub(super) done: u64,
-    /// How long the last group commit of log records took.
-    pub(super) commit_time: Duration,
     /// How often the log has been synced.
     pub(super) log_syncs: u64,
     /// Whether a thread waits for commands to complete. A notification costs a system call even without waiters.
@@ -85,9 +80,6 @@ impl Queue {
     }
 
     pub(super) fn push(&mut self, command: Command) {
-        if let Command::Append(entry) = &command {
-            self.bytes += entry.payload.len();
-        }
         self.commands.push_back(command);
         self.queued += 1;
     }
@@ -98,10 +90,8 @@ impl Shared {
         Ok(Self {
             queue: Mutex::new(Queue {
                 commands: VecDeque::new(),
-                bytes: 0,
                 queued: 0,
                 done: 0,
-                commit_time: Duration::MAX,
                 log_syncs: 0,
                 is_awaited: false,
                 progress,

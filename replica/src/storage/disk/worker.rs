@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::Instant;
 
 use super::history::HistoryFile;
 use super::journal::Journal;
@@ -36,7 +35,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Like [`Self::commit_queued`], but also wakes the replica.
+    /// Commits all queued commands as one group, and wakes the replica. Returns false if there were none or the storage has failed.
     pub(super) fn step(&mut self) -> bool {
         self.step_until(u64::MAX)
     }
@@ -51,28 +50,22 @@ impl Writer {
         has_committed
     }
 
-    /// Commits all queued commands as one group. Returns false if there were none or the storage has failed.
-    pub(super) fn commit_queued(&mut self, total: u64) -> bool {
+    fn commit_queued(&mut self, total: u64) -> bool {
         let commands = {
             let mut queue = self.shared.lock();
             let count = total.saturating_sub(queue.done).min(queue.commands.len() as u64) as usize;
             if queue.failed.is_some() || count == 0 {
                 return false;
             }
-            queue.bytes = 0;
             let later = queue.commands.split_off(count);
             std::mem::replace(&mut queue.commands, later)
         };
-        let (count, end, started) =
-            (commands.len() as u64, self.journal.end(), (self.mode == Durability::Disk).then(Instant::now));
+        let (count, end) = (commands.len() as u64, self.journal.end());
         match self.commit_group(commands) {
             Ok((progress, mut garbage)) => {
                 let mut queue = self.shared.lock();
                 queue.progress = progress;
-                if let Some(started) = started.filter(|_| self.journal.end() != end) {
-                    queue.commit_time = started.elapsed();
-                    queue.log_syncs += 1;
-                }
+                queue.log_syncs += u64::from(self.mode == Durability::Disk && self.journal.end() != end);
                 queue.snapshot_bytes = self.journal.snapshot_bytes();
                 queue.is_snapshot_premature = self.journal.is_snapshot_premature();
                 queue.done += count;

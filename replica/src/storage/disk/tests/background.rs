@@ -4,14 +4,11 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 
-use bytes::Bytes;
 use electrode::types::{OpNumber, View};
 use rustix::event::{PollFd, PollFlags};
 
 use super::model::{HASH, ID, batch, snapshot_at, snapshot_of};
-use crate::core::log::LogEntry;
 use crate::storage::Durability;
-use crate::storage::disk::queue::QUEUED_BYTES_MAX;
 use crate::storage::files::{FileWriter, Files, SimFiles};
 use crate::storage::whole::open_files;
 use crate::storage::{Completion, Opened, Request, Save, Status, Storage, StorageError};
