@@ -40,14 +40,12 @@ pub struct Process {
     pub(crate) endpoint: EndpointConfig,
     pub(crate) dir: PathBuf,
     pub(crate) pin_dir: Option<PathBuf>,
-    /// How much longer each sync takes on an emulated disk.
-    pub(crate) sync_delay: Duration,
     stop: Arc<AtomicBool>,
 }
 
 impl Process {
     /// Enters the network namespace and handles SIGTERM and SIGINT.
-    fn start(args: &ReplicaArgs, backend: Backend, sync_delay: Duration) -> Result<Self> {
+    fn start(args: &ReplicaArgs, backend: Backend) -> Result<Self> {
         let cluster = Group::load_partial(&args.config)?;
         let stop = Arc::new(AtomicBool::new(false));
         for signal in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT] {
@@ -63,7 +61,7 @@ impl Process {
         endpoint.busy_poll = Duration::from_micros(cluster.timeouts.busy_poll_us);
         endpoint.protected = cluster.protected;
         let dir = args.data_dir.clone().ok_or("--data-dir is required")?;
-        Ok(Self { cluster, endpoint, dir, pin_dir: args.kernel_logs.clone(), sync_delay, stop })
+        Ok(Self { cluster, endpoint, dir, pin_dir: args.kernel_logs.clone(), stop })
     }
 
     pub(crate) fn is_running(&self) -> bool {
@@ -90,5 +88,6 @@ pub fn main(run: impl FnOnce(Process) -> Result<()>) -> ExitCode {
             );
         }
     };
-    crate::exit(Process::start(&args, backend, sync_delay.duration()).and_then(run).map(|()| 0))
+    sync_delay.install();
+    crate::exit(Process::start(&args, backend).and_then(run).map(|()| 0))
 }

@@ -1,4 +1,4 @@
-//! `scripts/bench --peers`: compares Electrode with other systems, in the same namespaces and with the same closed-loop clients.
+//! `scripts/bench --peers`: compares Electrode with other systems, in the same namespaces and with the same clients.
 //!
 //! | system | what it is |
 //! |---|---|
@@ -111,6 +111,7 @@ impl System {
             },
             setting: Setting {
                 reads: params.reads,
+                rate_rps: params.rate,
                 replicas: params.replicas,
                 clients: params.clients,
                 payload_bytes: params.payload_bytes,
@@ -135,10 +136,12 @@ impl System {
 pub struct RunParams {
     /// Number of members in the group.
     pub replicas: usize,
-    /// Number of closed-loop clients.
+    /// Number of clients, each with at most one request in flight.
     pub clients: usize,
     /// Size of the values.
     pub payload_bytes: usize,
+    /// The open-loop arrival rate per second, or `None` for a closed loop.
+    pub rate: Option<u32>,
     /// Percentage of reads. `None` means one request in eight.
     pub reads: Option<u8>,
     /// Length of the measured window.
@@ -159,6 +162,7 @@ impl Default for RunParams {
             replicas: 5,
             clients: 16,
             payload_bytes: 64,
+            rate: None,
             reads: None,
             seconds: 2.0,
             batch: Batch(Batching::Auto),
@@ -176,7 +180,7 @@ pub struct PeerRun {
     pub system: System,
     /// Number of members in the group.
     pub replicas: usize,
-    /// Number of closed-loop clients.
+    /// Number of clients, each with at most one request in flight.
     pub clients: usize,
     /// Size of the values.
     pub payload_bytes: usize,

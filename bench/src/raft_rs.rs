@@ -20,7 +20,7 @@ pub fn run(process: Process, network: Network) -> Result<()> {
     };
     let mut member =
         Member::<StoreFrontend>::open(network, endpoint.clone(), durability, dir, pin_dir.clone())?;
-    member.set_sync_delay(process.sync_delay);
+    member.delay_syncs(paxos_demo::lab::sync_delay::wait);
     let mut tick_at = Instant::now() + TICK;
     while process.is_running() {
         let now = Instant::now();

@@ -26,6 +26,15 @@ fn help_lists_only_the_commands_of_operators() {
 }
 
 #[test]
+fn replica_cannot_emulate_a_disk() {
+    for option in ["--bench-sync-us", "--bench-stall-one-in", "--bench-stall-us"] {
+        let output = server(&format!("replica --id 0 {option} 1"), Path::new(".")).output().unwrap();
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert!(error.contains(&format!("unexpected argument '{option}'")), "{error}");
+    }
+}
+
+#[test]
 fn replica_serves_and_stops() {
     let dir = tempfile::tempdir().unwrap();
     let address = UdpSocket::bind("127.83.20.1:0").unwrap().local_addr().unwrap();

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-use self::arrivals::Arrivals;
+pub use self::arrivals::Arrivals;
 use self::batch_socket::BatchSocket;
 pub use self::busy_poll::BusyPoll;
 pub use self::control::{Control, Phase};

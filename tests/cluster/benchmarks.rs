@@ -108,6 +108,20 @@ fn bench_emulates_sync_time() {
 }
 
 #[test]
+fn bench_emulates_stalls_and_a_slow_member() {
+    require_root!();
+    let (json, text) = bench_with_synced_acks(
+        "--durability disk --stall-one-in 1 --stall-us 15000 --slow-member 2 --slow-us 1000",
+    );
+    assert!(json["runs"][0]["latency_us"]["p50"].as_f64().unwrap() >= 25_000.0, "{json}");
+    let disks = serde_json::json!(
+        {"sync_us": 10_000, "stall_one_in": 1, "stall_us": 15_000, "slow_member": 2, "slow_us": 1000}
+    );
+    assert_eq!(json["disks"], disks);
+    assert!(text.contains("one sync in 1 stalls for 15000 us") && text.contains("member 2 takes"), "{text}");
+}
+
+#[test]
 fn bench_with_failed_follower_measures_synced_acks() {
     require_root!();
     let (json, text) = bench_with_synced_acks("--durability process --fail-follower");
@@ -121,6 +135,16 @@ fn bench_rejects_conditions_that_do_not_apply() {
         ("bench --sync-us 1000", "--durability process or disk"),
         ("bench --durability disk --sync-us 50001", "50000"),
         ("bench --durability disk --sync-us -1", "50000"),
+        ("bench --durability disk --sync-us 1 --plot charts", "cannot be used with"),
+        ("bench --durability disk --stall-one-in 9 --stall-us 9", "--sync-us"),
+        ("bench --durability disk --sync-us 1 --stall-one-in 9", "--stall-us"),
+        ("bench --durability disk --sync-us 1 --stall-us 9", "--stall-one-in"),
+        ("bench --durability disk --sync-us 1 --stall-one-in 0 --stall-us 9", "1..=1000000"),
+        ("bench --durability disk --sync-us 1 --slow-member 0", "--slow-us"),
+        (
+            "bench --durability disk --sync-us 1 --replicas 5,3 --slow-member 3 --slow-us 9",
+            "members are 0 to 2",
+        ),
         ("bench --replicas 1,3 --fail-follower", "at least 3 replicas"),
         ("bench --fail-follower --plot charts", "cannot be used with"),
     ] {

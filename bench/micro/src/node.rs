@@ -2,7 +2,6 @@
 
 use std::error::Error;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use bytes::Bytes;
 use electrode::Endpoint;
@@ -77,15 +76,6 @@ pub trait Frontend {
     /// Passes each queued reply to `send`.
     fn send_replies(&mut self, _send: impl FnMut(SocketAddr, &[u8]) -> Result<()>) -> Result<()> {
         Ok(())
-    }
-}
-
-/// Waits for an emulated disk, exactly as Electrode's replicas do.
-pub fn delay_sync(delay: Duration) {
-    if !delay.is_zero() {
-        // The default timer slack would add up to 50 us.
-        let _ = rustix::thread::set_current_timer_slack(Some(std::num::NonZeroU64::MIN));
-        std::thread::sleep(delay);
     }
 }
 

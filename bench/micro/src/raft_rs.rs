@@ -137,9 +137,9 @@ impl<F: Frontend> Member<F> {
         }
     }
 
-    /// Emulates a disk on which each sync takes longer by `delay`.
-    pub fn set_sync_delay(&mut self, delay: Duration) {
-        call!(self.mut_store()).sync_delay = delay;
+    /// Emulates a disk by calling `wait` before each sync.
+    pub fn delay_syncs(&mut self, wait: fn()) {
+        call!(self.mut_store()).delay_sync = wait;
     }
 
     /// Advances the clock of raft-rs.

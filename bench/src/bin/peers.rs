@@ -17,6 +17,7 @@ use paxos_demo::lab::bench::traffic::Traffic;
 use paxos_demo::lab::bench::{run, traffic};
 use paxos_demo::lab::report::{Batch, non_default_mtu};
 use paxos_demo::lab::stop::Stop;
+use paxos_demo::lab::sync_delay::DiskArgs;
 use paxos_demo::lab::testbed::LinkArgs;
 
 /// The largest values of the OmniPaxos harness, which fits each proposal into one datagram.
@@ -24,16 +25,20 @@ const OMNIPAXOS_VALUE_BYTES_MAX: u32 = 1024;
 /// The largest values of the raft-rs harness, which keeps thousands of applied entries in memory.
 const RAFT_RS_VALUE_BYTES_MAX: u32 = 32 << 10;
 
-/// Compare Electrode with other systems in interleaved runs, with the same namespaces and closed-loop clients.
+/// Compare Electrode with other systems in interleaved runs, with the same namespaces and clients.
 #[derive(Debug, Parser)]
 #[command(name = "scripts/bench --peers")]
 struct Args {
     /// Size of the group.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(3..=7))]
     replicas: u8,
-    /// Closed-loop clients.
+    /// Number of clients, each with at most one request in flight.
     #[arg(long, value_delimiter = ',', default_value = "1,16,64", value_parser = clap::value_parser!(u16).range(1..=4096))]
     clients: Vec<u16>,
+    /// Open-loop arrival rate in requests per second; requests queue while all clients are busy. The default is a
+    /// closed loop: each client sends its next request when it gets a response.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    rate: Option<u32>,
     /// Measurement duration per run, in seconds.
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
@@ -75,13 +80,11 @@ struct Args {
     /// Let the followers of raft-ebpf acknowledge in the kernel although their logs are synced.
     #[arg(long)]
     raft_kernel_acks: bool,
-    /// With durability `disk`, emulate a separate disk for each member: keep the data in /dev/shm, and make every
-    /// sync take this many microseconds longer.
-    #[arg(long, value_name = "US", value_parser = clap::value_parser!(u32).range(..=50_000))]
-    sync_us: Option<u32>,
     /// Write the report to this file.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
+    #[command(flatten)]
+    disks: DiskArgs,
     #[command(flatten)]
     links: LinkArgs,
 }
@@ -94,6 +97,9 @@ struct ReportedRun {
     #[serde(flatten)]
     traffic: Traffic,
     durability: Durability,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rate_rps: Option<u32>,
+    disks: DiskArgs,
     links: LinkArgs,
     #[serde(skip_serializing_if = "Option::is_none")]
     tcp_congestion: Option<String>,
@@ -114,8 +120,11 @@ fn main() -> ExitCode {
 type Error = Box<dyn std::error::Error>;
 
 fn compare(args: &Args) -> Result<u8, Error> {
-    if args.sync_us.is_some() && args.durability != Durability::Disk {
+    if args.disks.is_emulated() && args.durability != Durability::Disk {
         return Err("--sync-us needs --durability disk".into());
+    }
+    if let Some(reason) = args.disks.usage_error(args.replicas.into()) {
+        return Err(reason.into());
     }
     electrode::fabric::available()?;
     let stop = Stop::on_signals()?;
@@ -143,12 +152,11 @@ fn compare(args: &Args) -> Result<u8, Error> {
     notes.extend(args.links.is_emulated().then(|| args.links.to_string()));
     notes.extend(args.tcp_congestion.iter().map(|name| format!("openraft replicates with {name}.")));
     notes.extend(args.raft_kernel_acks.then(|| "raft-ebpf acknowledges in the kernel.".to_owned()));
-    notes.extend(
-        args.sync_us.map(|us| format!("Emulated disks: each sync takes {us} us longer than on tmpfs.")),
-    );
+    notes.extend(args.disks.description());
+    notes.extend(args.rate.map(|rate| format!("Open loop: {rate} requests arrive per second.")));
     #[cfg(feature = "etcd")]
     notes.extend(systems.contains(&System::Etcd).then(peers::etcd::version).flatten());
-    let raw_disk = (args.durability == Durability::Disk && args.sync_us.is_none())
+    let raw_disk = (args.durability == Durability::Disk && !args.disks.is_emulated())
         .then(|| RawDisk::measure(args.replicas.into(), args.seconds))
         .transpose()?;
     notes.extend(raw_disk.as_ref().map(RawDisk::to_string));
@@ -164,6 +172,7 @@ fn compare(args: &Args) -> Result<u8, Error> {
                 replicas: args.replicas.into(),
                 clients: (*clients).into(),
                 payload_bytes: args.payload_bytes as usize,
+                rate: args.rate,
                 reads: args.reads,
                 seconds: args.seconds,
                 batch: args.batch,
@@ -186,7 +195,7 @@ fn compare(args: &Args) -> Result<u8, Error> {
                     let mut spec = system.run_spec(&params, repeat, program(system)?);
                     spec.setting.durability = args.durability;
                     let (measured, bytes) =
-                        run::measure_on_disks(&spec, &args.links, args.sync_us, &stop, &mut progress)?;
+                        run::measure_on_disks(&spec, &args.links, args.disks, &stop, &mut progress)?;
                     traffic.push((title, bytes));
                     progress.end(&one_line(&measured.run));
                     checked += measured.checked;
@@ -206,11 +215,13 @@ fn compare(args: &Args) -> Result<u8, Error> {
     let errors = report.runs.iter().map(|run| run.errors).sum();
     println!("{}", table::comparison(&report));
     let PeersReport { schema, host, notes, runs, ratios } = report;
-    let Args { durability, links, .. } = *args;
+    let Args { durability, rate, disks, links, .. } = *args;
     let runs = runs.into_iter().zip(&traffic).map(|(run, &(_, traffic))| ReportedRun {
         run,
         traffic,
         durability,
+        rate_rps: rate,
+        disks,
         links,
         tcp_congestion: args.tcp_congestion.clone(),
         raw_disk,
@@ -223,7 +234,7 @@ fn compare(args: &Args) -> Result<u8, Error> {
 fn unsupported_reason(system: System, args: &Args) -> Option<String> {
     let is_omnipaxos = system.program() == System::Omnipaxos.program();
     let is_raft_rs = matches!(system, System::RaftEbpf | System::RaftUdp | System::RaftTcp);
-    if args.sync_us.is_some() && system == System::Etcd {
+    if args.disks.is_emulated() && system == System::Etcd {
         return Some("its harness emulates no disks".into());
     }
     if is_omnipaxos && args.durability != Durability::Memory {
@@ -280,7 +291,7 @@ fn measure_server(
                 read_leases: params.read_leases,
                 tcp_congestion: args.tcp_congestion.clone(),
             };
-            Ok(peers::server::measure_on_disks(&server, params, &args.links, args.sync_us, repeat, stop)?)
+            Ok(peers::server::measure_on_disks(&server, params, &args.links, args.disks, repeat, stop)?)
         }
         _ => unreachable!("unavailable systems are skipped"),
     }

@@ -5,7 +5,6 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
 
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
@@ -54,9 +53,9 @@ impl Memory {
 }
 
 impl Log {
-    /// Creates a log that syncs to a new file. Each sync takes `sync_delay` longer.
-    pub fn on_disk(path: &Path, sync_delay: Duration) -> io::Result<Self> {
-        Ok(Self { memory: Arc::default(), wal: Some(Wal::create(path, sync_delay)?) })
+    /// Creates a log that syncs to a new file.
+    pub fn on_disk(path: &Path) -> io::Result<Self> {
+        Ok(Self { memory: Arc::default(), wal: Some(Wal::create(path)?) })
     }
 
     fn memory(&self) -> MutexGuard<'_, Memory> {

@@ -9,7 +9,6 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::mpsc;
-use std::time::Duration;
 
 use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
 use serde::{Deserialize, Serialize};
@@ -36,12 +35,12 @@ type OnSync = Box<dyn FnOnce(io::Result<()>) + Send>;
 pub struct Wal(mpsc::Sender<(Record, OnSync)>);
 
 impl Wal {
-    /// Creates the file. Each sync takes `sync_delay` longer, to emulate a slower disk.
-    pub fn create(path: &Path, sync_delay: Duration) -> io::Result<Self> {
+    /// Creates the file.
+    pub fn create(path: &Path) -> io::Result<Self> {
         let buffered = File::create_new(path)?;
         // Some file systems have no direct I/O.
         let file = File::options().write(true).custom_flags(libc::O_DIRECT).open(path).unwrap_or(buffered);
-        let mut writer = Writer { file, buffer: Vec::new(), start: 0, offset: 0, allocated: 0, sync_delay };
+        let mut writer = Writer { file, buffer: Vec::new(), start: 0, offset: 0, allocated: 0 };
         let (sender, queue) = mpsc::channel::<(Record, OnSync)>();
         std::thread::Builder::new().name("wal".into()).spawn(move || {
             let mut result = Ok(());
@@ -74,7 +73,6 @@ struct Writer {
     offset: usize,
     /// The length of the file.
     allocated: usize,
-    sync_delay: Duration,
 }
 
 impl Writer {
@@ -102,7 +100,7 @@ impl Writer {
         self.buffer.truncate(start + length);
         self.buffer.drain(start..start + complete);
         self.offset += complete;
-        microbench::node::delay_sync(self.sync_delay);
+        paxos_demo::lab::sync_delay::wait();
         self.file.sync_data()
     }
 }
@@ -136,7 +134,7 @@ mod tests {
     fn acknowledged_records_can_be_read_back() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("wal");
-        let wal = Wal::create(&path, Duration::ZERO).unwrap();
+        let wal = Wal::create(&path).unwrap();
         let mut written = Vec::new();
         for group in [&[0][..], &[64, 64], &[4096], &[1 << 20, 1, 32 << 10], &[7], &[60_000; 5], &[64]] {
             let (sender, synced) = mpsc::channel();

@@ -2,6 +2,7 @@
 
 mod load;
 mod members;
+mod timer;
 
 use std::io;
 use std::net::IpAddr;
@@ -18,6 +19,7 @@ use paxos_demo::lab::bench::under_load::WARM_UP;
 use paxos_demo::lab::measure::MachineCpu;
 use paxos_demo::lab::report::{Batch, Latency, round};
 use paxos_demo::lab::stop::Stop;
+use paxos_demo::lab::sync_delay::DiskArgs;
 use paxos_demo::lab::testbed::LinkArgs;
 use paxos_demo::lab::workload::{Control, Phase};
 
@@ -126,22 +128,22 @@ pub fn measure<S: Server>(
     repeat: usize,
     stop: &Stop,
 ) -> Result<(PeerRun, CheckResult, Traffic), ServerError> {
-    measure_on_disks(server, params, links, None, repeat, stop)
+    measure_on_disks(server, params, links, DiskArgs::default(), repeat, stop)
 }
 
-/// Like [`measure`]. With `sync_us`, the data is on tmpfs, and each member gets the option `--sync-us`.
+/// Like [`measure`]. With emulated disks, the server must accept the options of `SyncDelay`.
 pub fn measure_on_disks<S: Server>(
     server: &S,
     params: &RunParams,
     links: &LinkArgs,
-    sync_us: Option<u32>,
+    disks: DiskArgs,
     repeat: usize,
     stop: &Stop,
 ) -> Result<(PeerRun, CheckResult, Traffic), ServerError> {
     let fabric = Fabric::new(FabricConfig { hosts: params.replicas + 1, ..FabricConfig::default() })?;
     let _links = links.apply(&fabric, params.replicas)?;
     let hosts: Vec<IpAddr> = (0..params.replicas).map(|id| fabric.host(id).addr()).collect();
-    let mut members = Members::start(server, &fabric, &hosts, sync_us)?;
+    let mut members = Members::start(server, &fabric, &hosts, disks)?;
     let client_host = fabric.host(params.replicas).netns();
     let leader = retry(&mut members, || client_host.run(|| runtime()?.block_on(S::leader(&hosts))), stop)?;
 

@@ -66,7 +66,7 @@ async fn form_group(
     for id in 0..size {
         let network =
             fabric.clone().map_or_else(|| Network::InProcess(Arc::clone(&local)), |fabric| tcp(fabric, id));
-        let log = logs.map(|dir| Log::on_disk(&dir.join(id.to_string()), Duration::ZERO)).transpose()?;
+        let log = logs.map(|dir| Log::on_disk(&dir.join(id.to_string()))).transpose()?;
         let state = State::default();
         let member =
             Raft::new(id as u64, Arc::clone(&config), network, log.unwrap_or_default(), state.clone())

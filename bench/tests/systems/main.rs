@@ -8,6 +8,7 @@ mod interfaces;
 mod omnipaxos;
 #[cfg(feature = "openraft")]
 mod openraft;
+mod peers;
 mod raft_rs;
 mod transactions;
 mod visits;

@@ -4,6 +4,7 @@ use bench::peers::openraft::Openraft;
 use bench::peers::{RunParams, server};
 use electrode_testkit::require_root;
 use paxos_demo::lab::stop::Stop;
+use paxos_demo::lab::sync_delay::DiskArgs;
 use paxos_demo::lab::testbed::LinkArgs;
 
 #[test]
@@ -20,8 +21,9 @@ fn values_are_read_back_and_reach_every_member() {
         };
         let params =
             RunParams { replicas: 3, clients: 4, payload_bytes, seconds: 0.2, ..RunParams::default() };
+        let disks = DiskArgs { sync_us, ..DiskArgs::default() };
         let (run, responses, _) =
-            server::measure_on_disks(&group, &params, &LinkArgs::default(), sync_us, 0, &Stop::default())
+            server::measure_on_disks(&group, &params, &LinkArgs::default(), disks, 0, &Stop::default())
                 .unwrap();
         assert_eq!(responses.problems, Vec::<String>::new(), "{payload_bytes} bytes");
         assert!(responses.checked > 0);

@@ -58,7 +58,7 @@ pub(crate) fn run(args: &BenchArgs, options: &BenchOptions, stop: &Stop) -> Resu
     let run_all = if options.leader_host { leader_host::run_all } else { run_all_on };
     runner::run(steps, args.json.as_deref(), |progress| {
         let Runs { measured, traffic, host_costs } = run_all(&plan, options, stop, progress)?;
-        let uses_disk = args.durability.contains(&Durability::Disk) && options.sync_us.is_none();
+        let uses_disk = args.durability.contains(&Durability::Disk) && !options.disks.is_emulated();
         let writers = args.replicas.iter().max().filter(|_| uses_disk);
         let disk = writers.map(|writers| RawDisk::measure(*writers, args.seconds)).transpose()?;
         let titled: Vec<_> = plan.iter().map(RunSpec::title).zip(traffic.iter().copied()).collect();
@@ -76,8 +76,11 @@ pub(crate) fn run(args: &BenchArgs, options: &BenchOptions, stop: &Stop) -> Resu
         let mut lines = vec![table, format_traffic_and_testbed(&titled, &testbed.links, disk)];
         lines.extend(options.conditions());
         let mut fields = Vec::from(json_fields(&traffic, testbed, disk));
-        fields
-            .extend([("sync_us", json!(options.sync_us)), ("failed_follower", json!(options.fail_follower))]);
+        fields.extend([
+            ("sync_us", json!(options.disks.sync_us)),
+            ("disks", json!(options.disks)),
+            ("failed_follower", json!(options.fail_follower)),
+        ]);
         if options.leader_host {
             fields.extend([
                 ("one_socket", json!(options.one_socket)),
@@ -150,7 +153,10 @@ fn condition_error(args: &BenchArgs, options: &BenchOptions) -> Option<String> {
         return Some("--added-us needs a build with eBPF, because a kernel program adds the cost".to_owned());
     }
     let has_log = args.durability.iter().any(|durability| *durability != Durability::Memory);
-    (options.sync_us.is_some() && !has_log).then(|| "--sync-us needs --durability process or disk".to_owned())
+    if options.disks.is_emulated() && !has_log {
+        return Some("--sync-us needs --durability process or disk".to_owned());
+    }
+    args.replicas.iter().find_map(|replicas| options.disks.usage_error(*replicas))
 }
 
 /// Executes the runs in order, and stops at the first error.

@@ -40,6 +40,7 @@ pub use self::topology::Placement;
 use self::topology::{Topology, check_ports, create_topology, loopback_addresses};
 use self::xdp_ports::XdpPorts;
 use crate::lab::stop::Stop;
+use crate::lab::sync_delay::DiskArgs;
 use crate::lab::testbed::LinkArgs;
 use crate::server::choices::BackendChoice;
 use crate::server::privileges;
@@ -74,8 +75,7 @@ pub struct Cluster {
     /// Whether each replica has lost its data directory since its last start.
     wiped: Vec<bool>,
     links: Option<EmulatedLinks>,
-    /// The emulated sync time.
-    sync_us: Option<u32>,
+    disks: DiskArgs,
     _xdp_ports: XdpPorts,
     _port_reservations: Vec<UnixDatagram>,
     topology: Topology,
@@ -94,18 +94,18 @@ impl Cluster {
 
     /// Like [`Cluster::start`], with these links between the replicas.
     pub(super) fn start_on(spec: Spec, links: &LinkArgs, stop: &Stop) -> Result<Self, ClusterError> {
-        Self::start_with(spec, links, None, false, stop)
+        Self::start_with(spec, links, DiskArgs::default(), false, stop)
     }
 
-    /// Like [`Cluster::start_on`]. With `sync_us`, the data is on tmpfs and each sync takes that much longer.
+    /// Like [`Cluster::start_on`], with these disks.
     pub(super) fn start_with(
         spec: Spec,
         links: &LinkArgs,
-        sync_us: Option<u32>,
+        disks: DiskArgs,
         has_client_path: bool,
         stop: &Stop,
     ) -> Result<Self, ClusterError> {
-        let mut cluster = Self::prepare(spec, sync_us)?;
+        let mut cluster = Self::prepare(spec, disks)?;
         if has_client_path {
             let mut group = electrode_replica::Group::load(cluster.config_path())?;
             group.set_client_path(true);
@@ -132,7 +132,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn prepare(spec: Spec, sync_us: Option<u32>) -> Result<Self, ClusterError> {
+    fn prepare(spec: Spec, disks: DiskArgs) -> Result<Self, ClusterError> {
         if let Some(first) = spec.resp_port {
             check_ports(first, spec.replicas)?;
         }
@@ -174,7 +174,7 @@ impl Cluster {
         electrode_replica::Group::parse(&config.to_toml())?;
 
         let kernel_logs = KernelLogs::prepare(&spec)?;
-        let dir = if sync_us.is_some() { Dir::in_memory()? } else { Dir::new(spec.data_dir.as_deref())? };
+        let dir = if disks.is_emulated() { Dir::in_memory()? } else { Dir::new(spec.data_dir.as_deref())? };
         if let (Some(_), Dir::Temporary(dir)) = (&spec.user, &dir) {
             // A temporary directory is private, but the replicas must reach their subdirectories.
             std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o711))
@@ -216,7 +216,7 @@ impl Cluster {
             programs,
             wiped: vec![false; spec.replicas],
             links: None,
-            sync_us,
+            disks,
             _xdp_ports: xdp_ports,
             _port_reservations: port_reservations,
             topology,
@@ -250,9 +250,7 @@ impl Cluster {
         if self.spec.durability == Durability::Process {
             command.arg("--kernel-logs").arg(self.kernel_logs.path());
         }
-        if let Some(us) = self.sync_us {
-            command.arg(format!("--{}={us}", super::sync_delay::OPTION));
-        }
+        command.args(self.disks.member_options(id));
         if !self.has_started[id] {
             // Pass the flag only on the first start. Later, it would let a replica that has lost its disk
             // start as if it were new (D6).

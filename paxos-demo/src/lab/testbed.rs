@@ -10,6 +10,7 @@ use clap::Args;
 use electrode::fabric::{EmulatedLinks, Fabric, FabricError, LinkProfile};
 use serde::Serialize;
 
+use crate::lab::sync_delay::DiskArgs;
 use crate::store::VALUE_BYTES_MAX;
 
 const LINKS_HEADING: &str = "Emulated links between replicas (need root; clients bypass them)";
@@ -104,12 +105,8 @@ impl Testbed {
 }
 
 #[derive(Debug, Default, Args)]
+#[command(mut_arg("sync_us", |arg| arg.conflicts_with("plot")))]
 pub(crate) struct BenchOptions {
-    /// Emulate a separate disk for each replica: keep the data in /dev/shm, and make every sync take this many
-    /// microseconds longer, up to 50000.
-    #[arg(long, value_name = "US", conflicts_with = "plot", allow_negative_numbers = true,
-          value_parser = clap::value_parser!(u32).range(0..=50_000))]
-    pub sync_us: Option<u32>,
     /// Kill one follower with SIGKILL during the warm-up, and measure after the group has reacted.
     #[arg(long, conflicts_with = "plot")]
     pub fail_follower: bool,
@@ -140,15 +137,14 @@ pub(crate) struct BenchOptions {
           value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub added_us: Option<u32>,
     #[command(flatten)]
+    pub disks: DiskArgs,
+    #[command(flatten)]
     pub testbed: Testbed,
 }
 
 impl BenchOptions {
     /// Returns a line of the report for each condition that is set.
     pub(crate) fn conditions(&self) -> impl Iterator<Item = String> {
-        let disks = self
-            .sync_us
-            .map(|us| format!("Emulated disks: the data is on tmpfs, and each sync takes {us} us longer."));
         let failure = self.fail_follower.then(|| {
             "One follower was killed before each measurement. The checks cover the other replicas.".to_owned()
         });
@@ -161,7 +157,7 @@ impl BenchOptions {
             let firewall = if self.conntrack { " The leader's host tracked connections." } else { "" };
             format!("All hosts shared one CPU, so only the figures per request apply. {sockets}{firewall}")
         });
-        disks.into_iter().chain(failure).chain(leader_host)
+        self.disks.description().into_iter().chain(failure).chain(leader_host)
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) fn minimize_timer_slack() -> io::Result<()> {
 }
 
 /// The arrival schedule and the idle sessions.
-pub(crate) struct Arrivals {
+pub struct Arrivals {
     start: Instant,
     interval_ns: f64,
     burst: u64,
@@ -38,7 +38,7 @@ pub(crate) struct Arrivals {
 
 impl Arrivals {
     /// Schedules `rate` requests per second from `start`. All sessions are idle at first.
-    pub(crate) fn new(start: Instant, rate: f64, sessions: usize) -> Self {
+    pub fn new(start: Instant, rate: f64, sessions: usize) -> Self {
         Self {
             start,
             interval_ns: 1e9 / rate,
@@ -55,7 +55,7 @@ impl Arrivals {
     }
 
     /// When the next request arrives.
-    pub(crate) fn next_at(&self) -> Instant {
+    pub fn next_at(&self) -> Instant {
         self.at(self.count)
     }
 
@@ -65,26 +65,27 @@ impl Arrivals {
     }
 
     /// Counts the requests that have arrived by `now`.
-    pub(crate) fn advance(&mut self, now: Instant) {
+    pub fn advance(&mut self, now: Instant) {
         while self.next_at() <= now {
             self.count += 1;
         }
     }
 
     /// Assigns the oldest waiting request to an idle session. Returns the session and the arrival time.
-    pub(crate) fn assign(&mut self) -> Option<(usize, Instant)> {
+    pub fn assign(&mut self) -> Option<(usize, Instant)> {
         let arrived = (self.assigned < self.count).then(|| self.at(self.assigned))?;
         let session = self.idle.pop()?;
         self.assigned += 1;
         Some((session, arrived))
     }
 
-    pub(crate) fn mark_idle(&mut self, session: usize) {
+    /// Makes a session available for the next request.
+    pub fn mark_idle(&mut self, session: usize) {
         self.idle.push(session);
     }
 
     /// Returns the arrival times of the requests that wait for a session.
-    pub(crate) fn waiting(&self) -> impl Iterator<Item = Instant> {
+    pub fn waiting(&self) -> impl Iterator<Item = Instant> {
         (self.assigned..self.count).map(|number| self.at(number))
     }
 }

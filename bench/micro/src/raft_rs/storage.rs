@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
-use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use protobuf::Message as _;
@@ -12,7 +11,7 @@ use raft::eraftpb::{Entry, HardState, Message, Snapshot};
 use raft::{GetEntriesContext, RaftState, Ready, Storage, StorageError};
 
 use super::Durability;
-use crate::node::{Result, delay_sync};
+use crate::node::Result;
 
 /// The interval between snapshots, and the number of applied entries that stay in memory.
 const SNAPSHOT_ENTRIES: u64 = 8192;
@@ -24,8 +23,8 @@ pub struct Log {
     entries: VecDeque<Entry>,
     file: Option<File>,
     sync_writes: bool,
-    /// How much longer each sync takes on an emulated disk.
-    pub sync_delay: Duration,
+    /// Waits for an emulated disk before each sync.
+    pub delay_sync: fn(),
 }
 
 pub fn put_frame(out: &mut Vec<u8>, body: &[u8]) {
@@ -51,7 +50,7 @@ impl Log {
             entries,
             file: None,
             sync_writes,
-            sync_delay: Duration::ZERO,
+            delay_sync: || {},
         };
         if durability != Durability::Memory {
             let path = dir.join("raft-log");
@@ -87,7 +86,7 @@ impl Log {
             put_frame(&mut frame, &change.write_to_bytes()?);
             file.write_all(&frame)?;
             if self.sync_writes {
-                delay_sync(self.sync_delay);
+                (self.delay_sync)();
                 file.sync_data()?;
             }
         }

@@ -8,12 +8,12 @@ use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use electrode_store::{Command, Outcome};
 use futures_util::stream;
 use openraft::{Config, Raft, ReadPolicy, SnapshotPolicy};
+use paxos_demo::lab::sync_delay::SyncDelay;
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{mpsc, oneshot};
@@ -36,9 +36,8 @@ pub struct Args {
     /// Sync the log to this new file.
     #[arg(long, value_name = "FILE")]
     wal: Option<PathBuf>,
-    /// Make each sync take this many microseconds longer.
-    #[arg(long, value_name = "US", default_value_t)]
-    sync_us: u64,
+    #[command(flatten)]
+    sync_delay: SyncDelay,
     /// Read under a lease, instead of with ReadIndex.
     #[arg(long)]
     read_leases: bool,
@@ -51,7 +50,7 @@ pub struct Args {
 
 /// Serves until the process is terminated.
 pub fn run(
-    Args { id, snapshot_entries, wal, sync_us, read_leases, tcp_congestion, hosts }: Args,
+    Args { id, snapshot_entries, wal, sync_delay, read_leases, tcp_congestion, hosts }: Args,
 ) -> Result<Infallible, Box<dyn Error>> {
     let (host, size) =
         (*hosts.get(id).ok_or("--id must be less than the number of hosts")?, hosts.len() as u64);
@@ -60,8 +59,8 @@ pub fn run(
         max_in_snapshot_log_to_keep: snapshot_entries,
         ..openraft_adapter::config()
     };
-    let log =
-        wal.map(|path| Log::on_disk(&path, Duration::from_micros(sync_us))).transpose()?.unwrap_or_default();
+    sync_delay.install();
+    let log = wal.map(|path| Log::on_disk(&path)).transpose()?.unwrap_or_default();
     // Fail now if the kernel lacks the algorithm, because openraft would only keep reconnecting.
     socket(tcp_congestion.as_deref())?;
     let network = Network::<Store>::Tcp(Arc::new(move |target| {

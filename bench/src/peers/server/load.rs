@@ -1,7 +1,8 @@
-//! A single-threaded closed-loop load generator. It sends the same requests and makes the same checks as
-//! Electrode's load generator ([`paxos_demo::lab::workload::model`]).
+//! A single-threaded load generator. It sends the same requests, on the same schedule and with the same checks, as
+//! Electrode's load generator ([`paxos_demo::lab::workload`]).
 
 use std::cell::{Cell, RefCell};
+use std::io;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::rc::Rc;
@@ -12,15 +13,19 @@ use std::time::{Duration, Instant};
 use electrode_store::session::random_id;
 use hdrhistogram::Histogram;
 use paxos_demo::lab::workload::model::Model;
-use paxos_demo::lab::workload::{BusyPoll, Control, Phase, Unanswered};
+use paxos_demo::lab::workload::{Arrivals, BusyPoll, Control, Phase, Unanswered};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::LocalSet;
 
+use super::timer::Timer;
 use super::{ClientError, RunParams, Server, runtime};
 
 /// The upper bound of the latency histogram.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
 /// How many error descriptions are kept. All errors are counted.
 const ERROR_SAMPLES: usize = 8;
+/// At a low rate, the generator wakes up this often to notice a change of phase.
+const SLEEP_MAX: Duration = Duration::from_millis(10);
 
 /// The results of a run.
 #[derive(Debug)]
@@ -39,13 +44,22 @@ pub struct Outcome {
     pub latency: Histogram<u64>,
 }
 
+/// The schedule of an open loop.
+struct OpenLoop {
+    arrivals: Arrivals,
+    /// Sends each session the arrival time of its next request.
+    sessions: Vec<UnboundedSender<Instant>>,
+}
+
 /// State shared by all sessions.
 struct Run {
     control: Arc<Control>,
     phase: Cell<Phase>,
     window_start: Cell<Option<Instant>>,
-    /// The send time of each session's outstanding request.
-    sent_at: RefCell<Vec<Option<Instant>>>,
+    /// `None` in a closed loop and while draining.
+    open_loop: RefCell<Option<OpenLoop>>,
+    /// The arrival time of each session's outstanding request.
+    arrived_at: RefCell<Vec<Option<Instant>>>,
     outcome: RefCell<Outcome>,
 }
 
@@ -63,21 +77,31 @@ pub fn run<S: Server>(
         control,
         phase: Cell::new(Phase::WarmUp),
         window_start: Cell::new(None),
-        sent_at: RefCell::new(vec![None; params.clients]),
+        open_loop: RefCell::new(None),
+        arrived_at: RefCell::new(vec![None; params.clients]),
         outcome: RefCell::new(outcome),
     });
     let scope = LocalSet::new();
     scope.block_on(&runtime()?, async {
         let clients = S::connect(leader, params.clients).await?;
+        let (senders, receivers): (Vec<_>, Vec<_>) = clients.iter().map(|_| unbounded_channel()).unzip();
         // With one task per session, a response wakes only its own session.
         let sessions: Vec<_> = clients
             .into_iter()
+            .zip(receivers)
             .enumerate()
-            .map(|(number, client)| {
+            .map(|(number, (client, assigned))| {
                 let (run, params) = (Rc::clone(&run), *params);
-                tokio::task::spawn_local(async move { run.session::<S>(number, client, params).await })
+                tokio::task::spawn_local(
+                    async move { run.session::<S>(number, client, assigned, params).await },
+                )
             })
             .collect();
+        if let Some(rate) = params.rate {
+            let arrivals = Arrivals::new(Instant::now(), rate.into(), params.clients);
+            run.open_loop.replace(Some(OpenLoop { arrivals, sessions: senders }));
+            run.generate_arrivals().await?;
+        }
         for session in sessions {
             if let Err(panic) = session.await {
                 std::panic::resume_unwind(panic.into_panic());
@@ -91,11 +115,43 @@ pub fn run<S: Server>(
 }
 
 impl Run {
+    /// Hands requests to the sessions on schedule, until the load ends.
+    async fn generate_arrivals(&self) -> io::Result<()> {
+        let timer = Timer::new()?;
+        while let Some(next_at) = self.assign(None) {
+            timer.sleep(next_at.saturating_duration_since(Instant::now()).min(SLEEP_MAX)).await?;
+            self.update_phase(Instant::now());
+        }
+        Ok(())
+    }
+
+    /// In an open loop, marks `finished` as idle, assigns the requests that have arrived to idle sessions, and
+    /// returns the time of the next arrival.
+    fn assign(&self, finished: Option<usize>) -> Option<Instant> {
+        let mut open_loop = self.open_loop.borrow_mut();
+        let OpenLoop { arrivals, sessions } = open_loop.as_mut()?;
+        finished.into_iter().for_each(|number| arrivals.mark_idle(number));
+        arrivals.advance(Instant::now());
+        while let Some((number, arrived)) = arrivals.assign() {
+            self.arrived_at.borrow_mut()[number] = Some(arrived);
+            // Sending fails only if the session has panicked, which `run` reports.
+            let _ = sessions[number].send(arrived);
+        }
+        Some(arrivals.next_at())
+    }
+
     /// Runs one session until the load ends.
-    async fn session<S: Server>(&self, number: usize, mut client: S::Session, params: RunParams) {
+    async fn session<S: Server>(
+        &self,
+        number: usize,
+        mut client: S::Session,
+        mut assigned: UnboundedReceiver<Instant>,
+        params: RunParams,
+    ) {
         let mut model = Model::new(random_id(), params.payload_bytes).with_reads(params.reads);
         let (mut command, mut result) = (Vec::new(), Vec::new());
         loop {
+            let arrived = if params.rate.is_some() { assigned.recv().await } else { None };
             command.clear();
             let more = match self.phase.get() {
                 Phase::WarmUp | Phase::Measure => {
@@ -108,17 +164,17 @@ impl Run {
             if !more {
                 return;
             }
-            let started = Instant::now();
-            self.sent_at.borrow_mut()[number] = Some(started);
+            let started = arrived.unwrap_or_else(Instant::now);
+            self.arrived_at.borrow_mut()[number] = Some(started);
             let execute = S::execute(&mut client, &command, &mut result);
-            let executed = if params.clients == 1 {
+            let executed = if params.clients == 1 && params.rate.is_none() {
                 let spin = BusyPoll::begin();
                 busy_poll(execute, || spin.should_continue()).await
             } else {
                 execute.await
             };
             let now = Instant::now();
-            self.sent_at.borrow_mut()[number] = None;
+            self.arrived_at.borrow_mut()[number] = None;
             let check_result = match executed {
                 Ok(()) => {
                     self.control.add_written_bytes(model.written_bytes());
@@ -129,6 +185,7 @@ impl Run {
             // Count the response in the phase in which it arrived.
             self.record(now.saturating_duration_since(started), check_result.as_ref().err());
             self.update_phase(now);
+            self.assign(Some(number));
             if check_result.is_err() {
                 if self.phase.get() >= Phase::Drain {
                     return;
@@ -172,13 +229,16 @@ impl Run {
             let start = self.window_start.get().unwrap_or(now);
             let outcome = &mut *self.outcome.borrow_mut();
             outcome.seconds = now.saturating_duration_since(start).as_secs_f64();
-            let sent_at = self.sent_at.borrow();
-            // Include slow outstanding requests, so that a stall at the end of the window shows in the latencies.
-            Unanswered::SlowerThanAnswers.record(
-                sent_at.iter().flatten().copied(),
-                now,
-                &mut outcome.latency,
-            );
+            let arrived_at = self.arrived_at.borrow();
+            let open_loop = self.open_loop.borrow();
+            let queued = open_loop.iter().flat_map(|open_loop| open_loop.arrivals.waiting());
+            // Include outstanding requests, so that a stall at the end of the window shows in the latencies.
+            let policy = if open_loop.is_some() { Unanswered::All } else { Unanswered::SlowerThanAnswers };
+            policy.record(arrived_at.iter().flatten().copied().chain(queued), now, &mut outcome.latency);
+        }
+        if phase >= Phase::Drain {
+            // This closes the sessions' channels, so they read their keys back in a closed loop.
+            self.open_loop.take();
         }
         self.phase.set(phase);
     }

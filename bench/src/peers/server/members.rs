@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use electrode::fabric::Fabric;
 use paxos_demo::lab::cluster::process::{ReplicaProcess, end_all};
+use paxos_demo::lab::sync_delay::DiskArgs;
 use tempfile::TempDir;
 
 use super::{Server, ServerError};
@@ -21,15 +22,15 @@ impl Members {
         server: &impl Server,
         fabric: &Fabric,
         hosts: &[IpAddr],
-        sync_us: Option<u32>,
+        disks: DiskArgs,
     ) -> Result<Self, ServerError> {
-        let parent = if sync_us.is_some() { "/dev/shm".into() } else { std::env::temp_dir() };
+        let parent = if disks.is_emulated() { "/dev/shm".into() } else { std::env::temp_dir() };
         let dir = TempDir::with_prefix_in("bench-peers-", parent)
             .map_err(ServerError::system("create a temporary directory"))?;
         let mut members = Self { processes: Vec::new(), dir };
         for id in 0..hosts.len() {
             let mut command = server.command(hosts, id, &members.dir.path().join(format!("member-{id}")));
-            command.args(sync_us.map(|us| format!("--sync-us={us}")));
+            command.args(disks.member_options(id));
             fabric.host(id).netns().confine(&mut command);
             let log = members.dir.path().join(format!("member-{id}.log"));
             let process =

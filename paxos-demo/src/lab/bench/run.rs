@@ -12,6 +12,7 @@ use crate::lab::error::BenchError;
 use crate::lab::measure::{MachineCpu, ProcessCpu, process_cpu};
 use crate::lab::report::{self, Run, Setting, round};
 use crate::lab::stop::Stop;
+use crate::lab::sync_delay::DiskArgs;
 use crate::lab::testbed::{BenchOptions, LinkArgs, Testbed};
 use crate::lab::workload::Outcome;
 use crate::server::choices::{BackendChoice, HookChoice};
@@ -23,7 +24,7 @@ use electrode_replica::internal::config::OffloadChoice;
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The warm-up grows by this many emulated syncs, because `process` needs several to switch to or from early acks (D19).
-const WARM_UP_SYNCS: u64 = 20;
+const WARM_UP_SYNCS: u32 = 20;
 /// The leader timeouts between a follower's failure and the measurement. The group notices it after the first.
 const FAILURE_TIMEOUTS: u64 = 3;
 
@@ -99,19 +100,19 @@ pub fn measure_on(
     stop: &Stop,
     progress: &mut Progress,
 ) -> Result<(Measured, Traffic), BenchError> {
-    measure_on_disks(spec, links, None, stop, progress)
+    measure_on_disks(spec, links, DiskArgs::default(), stop, progress)
 }
 
-/// Like [`measure_on`]. With `sync_us`, each replica has an emulated disk with that sync time.
+/// Like [`measure_on`], with these disks.
 pub fn measure_on_disks(
     spec: &RunSpec,
     links: &LinkArgs,
-    sync_us: Option<u32>,
+    disks: DiskArgs,
     stop: &Stop,
     progress: &mut Progress,
 ) -> Result<(Measured, Traffic), BenchError> {
     let testbed = Testbed { links: *links, ..Testbed::default() };
-    let options = BenchOptions { testbed, sync_us, ..BenchOptions::default() };
+    let options = BenchOptions { testbed, disks, ..BenchOptions::default() };
     measure_with(spec, &options, stop, progress)
 }
 
@@ -122,7 +123,7 @@ pub(super) fn measure_with(
     progress: &mut Progress,
 ) -> Result<(Measured, Traffic), BenchError> {
     let mut cluster =
-        Cluster::start_with(spec.cluster()?, &options.testbed.links, options.sync_us, false, stop)?;
+        Cluster::start_with(spec.cluster()?, &options.testbed.links, options.disks, false, stop)?;
     let Setting { clients, keys, generators, .. } = spec.setting;
     let duration = Duration::from_secs_f64(spec.seconds);
     // Split the load among the generator threads.
@@ -189,7 +190,7 @@ pub(super) fn conclude(
 }
 
 pub(super) fn warm_up_for_syncs(options: &BenchOptions) -> Duration {
-    Duration::from_micros(WARM_UP_SYNCS * options.sync_us.map_or(0, u64::from))
+    WARM_UP_SYNCS * options.disks.slowest_sync()
 }
 
 /// Kills the last follower. Returns how long to keep up the load while the group reacts.

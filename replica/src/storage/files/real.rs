@@ -15,16 +15,13 @@ use super::{Access, BLOCK_BYTES, FileId, FileReader, FileWriter, Files};
 use crate::storage::{StorageError, VolumeReport};
 
 #[cfg(feature = "sync-delay")]
-static SYNC_DELAY: std::sync::OnceLock<std::time::Duration> = std::sync::OnceLock::new();
+static SYNC_DELAY: std::sync::OnceLock<fn()> = std::sync::OnceLock::new();
 
 /// Sleeps for the emulated sync time, if a benchmark has set one.
 fn delay_sync() {
     #[cfg(feature = "sync-delay")]
-    if let Some(delay) = SYNC_DELAY.get() {
-        // The default timer slack would add up to 50 us.
-        #[cfg(target_os = "linux")]
-        let _ = rustix::thread::set_current_timer_slack(Some(std::num::NonZeroU64::MIN));
-        std::thread::sleep(*delay);
+    if let Some(wait) = SYNC_DELAY.get() {
+        wait();
     }
 }
 
@@ -53,11 +50,11 @@ impl RealFiles {
         Self::lock(path, false)
     }
 
-    /// Makes every sync through [`Files`] in this process take `delay` longer, for benchmarks. Only the first call counts.
+    /// Makes every sync through [`Files`] in this process call `wait` first, for benchmarks. Only the first call counts.
     #[cfg(feature = "sync-delay")]
     #[doc(hidden)]
-    pub fn delay_syncs(delay: std::time::Duration) {
-        let _ = SYNC_DELAY.set(delay);
+    pub fn delay_syncs(wait: fn()) {
+        let _ = SYNC_DELAY.set(wait);
     }
 
     /// Opens an existing directory with a shared lock. Every attempt to change it fails.

@@ -64,7 +64,7 @@ impl<'a> Contender<'a> {
         let mut cluster = Cluster::start_with(
             cluster_spec,
             &options.testbed.links,
-            options.sync_us,
+            options.disks,
             variant == Variant::ClientPath,
             stop,
         )?;
