@@ -62,6 +62,11 @@ impl Client {
         &self.group
     }
 
+    /// Returns the member that gets the next request. After a successful write, that is the leader that responded.
+    pub fn target(&self) -> usize {
+        self.session.target()
+    }
+
     /// Returns the value of a key.
     pub fn get(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, ClientError> {
         self.execute(&Command::Get { key }, |outcome| match outcome {

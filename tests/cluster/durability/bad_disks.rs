@@ -155,12 +155,12 @@ fn replica_writes_nothing_into_another_directory() {
 }
 
 /// A cgroup that limits its processes to ten writes per second on a device.
-struct Throttle(PathBuf);
+pub struct Throttle(PathBuf);
 
 impl Throttle {
-    const ROOT: &str = "/sys/fs/cgroup/blkio";
+    pub const ROOT: &str = "/sys/fs/cgroup/blkio";
 
-    fn new(pid: u32, dir: &Path) -> Self {
+    pub fn new(pid: u32, dir: &Path) -> Self {
         let (group, device) =
             (Self(Path::new(Self::ROOT).join(format!("electrode-{pid}"))), dir.metadata().unwrap().dev());
         fs::create_dir(&group.0).unwrap();

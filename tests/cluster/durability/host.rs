@@ -23,6 +23,9 @@ pub fn enter_namespaces() {
 
 pub struct Host {
     dir: PathBuf,
+    /// Whether the next mount uses `data=journal`. ext4 then buffers direct writes too, so a power cut loses them
+    /// unless they were synced. Otherwise they reach the image at once, as on a disk without a volatile cache.
+    pub journals_data: bool,
 }
 
 impl Host {
@@ -35,7 +38,7 @@ impl Host {
                 .args(["-q", "-E", "lazy_journal_init=1", "-m", "5"])
                 .arg(dir.join("image")),
         );
-        let host = Self { dir };
+        let host = Self { dir, journals_data: false };
         host.boot();
         host
     }
@@ -154,6 +157,7 @@ impl Host {
             Command::new("mount")
                 // Root's share goes to another user, so that the replicas are treated like any ordinary user.
                 .args(["-o", "loop,noinit_itable,resuid=1,resgid=1"])
+                .args(self.journals_data.then_some("-odata=journal"))
                 .arg(self.dir.join("image"))
                 .arg(self.disk()),
         );

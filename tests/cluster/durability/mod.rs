@@ -4,6 +4,7 @@
 mod bad_disks;
 mod full_volumes;
 pub mod host;
+mod lagging_leader;
 mod outages;
 mod recovery;
 mod testbed;

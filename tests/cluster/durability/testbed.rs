@@ -119,12 +119,14 @@ impl Testbed {
     }
 
     pub fn leader(&self) -> usize {
-        wait_for("a leader", || {
-            let statuses = self.client(TIMEOUT).statuses(Duration::from_millis(200)).unwrap();
-            statuses.iter().position(|status| {
-                status.as_ref().is_some_and(|status| status.replica.role == RoleName::Leader)
-            })
-        })
+        wait_for("a leader", || self.poll_leader())
+    }
+
+    pub fn poll_leader(&self) -> Option<usize> {
+        let statuses = self.client(TIMEOUT).statuses(Duration::from_millis(200)).unwrap();
+        statuses
+            .iter()
+            .position(|status| status.as_ref().is_some_and(|status| status.replica.role == RoleName::Leader))
     }
 
     /// Drops the packets between these pairs of replicas, and no others.
@@ -215,8 +217,18 @@ impl Testbed {
 
     /// Cuts the power of these hosts and boots them, without starting their replicas.
     pub fn power_cycle(&mut self, ids: &[usize]) {
+        self.cut_power(ids);
+        self.reboot(ids);
+    }
+
+    /// The first half of [`Self::power_cycle`]. It does not wait for the replicas to exit, so a volume may be frozen.
+    pub fn cut_power(&self, ids: &[usize]) {
         ids.iter().for_each(|id| signal(self.replicas[id].pid(), libc::SIGKILL));
         ids.iter().for_each(|id| self.hosts[*id].cut_power());
+    }
+
+    /// The second half of [`Self::power_cycle`].
+    pub fn reboot(&mut self, ids: &[usize]) {
         self.kill(ids);
         for host in ids.iter().map(|id| &self.hosts[*id]) {
             assert_eq!(host.has_pinned_log(), self.backend == BackendChoice::Ebpf);
