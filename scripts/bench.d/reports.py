@@ -14,6 +14,7 @@ Rows = Iterator[list[object]]
 
 THROUGHPUT = "throughput_rps"
 P50, P99, CPU = "latency_us.p50", "latency_us.p99", "cpu_us_per_request"
+P999 = "latency_us.p999"
 MIN_PAIRS = 5
 COMPARISON = ["UDP, requests/s", "eBPF, requests/s", "eBPF / UDP"]
 
@@ -75,7 +76,7 @@ class Runs:
 
 
 # The steps, by prefix, whose runs are compared only with each other.
-SELF_CONTAINED = ("sizes", "leaseless", "reads", "encryption-cost", "defaults-", "interfaces")
+SELF_CONTAINED = ("sizes", "leaseless", "reads", "encryption-cost", "defaults-", "interfaces", "stalls")
 
 
 class Series:

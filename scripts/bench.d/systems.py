@@ -1,6 +1,6 @@
 """Defines the tables that compare Electrode with other systems."""
 
-from reports import CPU, P50, P99, THROUGHPUT, ReportError, Rows, Runs, Series, median, number, ratio
+from reports import CPU, P50, P99, P999, THROUGHPUT, ReportError, Rows, Runs, Series, median, number, ratio
 
 RAFT_STEPS = {
     "adapters-raft": ("kernel", "in memory"),
@@ -40,6 +40,13 @@ def synced_peers(series: Series) -> Rows:
     for setting, runs in series.runs("synced-peers").group_by("clients"):
         ours, raft, openraft = (runs.where(system=name) for name in ("ebpf", "raft-tcp", "openraft"))
         yield [*setting, median(ours, P50), ratio(ours, raft), ratio(ours, raft, CPU), ratio(ours, openraft)]
+
+
+def stalls(series: Series) -> Rows:
+    yield ["system", "writes/s", "p50, ms", "p99, ms", "p99.9, ms"]
+    for system, label in [("ebpf", "Electrode"), ("raft-tcp", "raft-rs"), ("openraft", "openraft")]:
+        runs = series.runs("stalls").where(system=system)
+        yield [label, median(runs), *(number(runs.median(metric) / 1000) for metric in (P50, P99, P999))]
 
 
 def gain(ours: Runs, theirs: Runs, unit: str, field: str) -> str:

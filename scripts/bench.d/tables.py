@@ -143,6 +143,7 @@ TABLES: dict[str, tuple[Callable[[Series], Rows] | None, list[str]]] = {
     "raft-rs": (systems.raft_rs, list(systems.RAFT_STEPS)),
     "omnipaxos": (systems.omnipaxos, ["adapters-omnipaxos"]),
     "synced-peers": (systems.synced_peers, ["synced-peers"]),
+    "stalls": (systems.stalls, ["stalls"]),
     "peers": (systems.peers, list(systems.PEER_METRICS)),
     "redis": (systems.redis, ["redis"]),
     "interfaces": (systems.interfaces, ["interfaces"]),
