@@ -1,6 +1,7 @@
 //! Hooks for simulating the network, kernel programs and clock, and for planting bugs (`EndpointPlants`).
 //! This interface is unstable, and meant for the project's tests.
 
+pub use crate::auth::simulated_salts::SimulatedSalts;
 #[cfg(ebpf)]
 pub use crate::backend::ebpf::test_run::{Bytecode, TestHook, TestRunError, outcome};
 pub use crate::backend::{CacheTable, FastPath, LeaderProgress, Logged, Opening, RoundSlot, Wake};

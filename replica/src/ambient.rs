@@ -1,7 +1,11 @@
 //! The time, the random numbers and the background threads of the code around the core. A simulation replaces them on its own thread.
 
+mod consumer;
+
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::{Duration, Instant};
+
+pub(crate) use consumer::Consumer;
 
 #[inline]
 pub(crate) fn now() -> Instant {
@@ -65,6 +69,8 @@ pub(crate) mod simulated {
         fn sleep(&self, duration: Duration);
         fn random(&self) -> u64;
         fn spawn(&self, work: Work);
+        /// Returns how long a [`Consumer`](super::Consumer) still runs after the end of its input.
+        fn consumer_delay(&self) -> Duration;
     }
 
     thread_local! {

@@ -185,10 +185,6 @@ impl StateMachine for Store {
         Ok(())
     }
 
-    fn restores_concurrently(&self) -> bool {
-        true
-    }
-
     fn check(&self, request: &[u8], kind: RequestKind) -> Option<RequestKind> {
         match Command::parse(request)? {
             Command::Get { .. } | Command::Length { .. } => Some(RequestKind::Read),

@@ -36,6 +36,10 @@ impl Nonce {
         if super::planted_bug::PlantedBug::FixedSalt.is_active() {
             return nonce;
         }
+        #[cfg(feature = "simulation")]
+        if let Some(salt) = super::simulated_salts::next() {
+            return Self { salt, ..nonce };
+        }
         getrandom::fill(&mut nonce.salt).expect("the operating system provides random bytes");
         nonce
     }

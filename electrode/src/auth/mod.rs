@@ -43,6 +43,8 @@
 pub(crate) mod cipher;
 #[cfg(test)]
 pub(crate) mod planted_bug;
+#[cfg(feature = "simulation")]
+pub(crate) mod simulated_salts;
 pub mod tag;
 
 use std::fmt;

@@ -171,6 +171,25 @@ impl Kernel {
         self.counters[verdict as usize]
     }
 
+    /// Returns the plaintext of a slot, or `None` if it is encrypted with none of `keys`.
+    #[cfg(feature = "simulation")]
+    pub fn plaintext(
+        &self,
+        slot: &Slot,
+        keys: impl IntoIterator<Item = crate::auth::Key>,
+    ) -> Option<Vec<u8>> {
+        use crate::auth::cipher::{Cipher, Position};
+        use crate::types::{Epoch, View};
+
+        if !self.params.authenticated || !Epoch(slot.leader_epoch).marks_encrypted() {
+            return Some(slot.payload.clone());
+        }
+        let position = Position::new(View(slot.view), OpNumber(slot.first), OpNumber(slot.last));
+        let mut plaintext = Vec::new();
+        let decrypts = |key| Cipher::new(&key).decrypt_prepare(position, &slot.payload, &mut plaintext);
+        keys.into_iter().any(decrypts).then_some(plaintext)
+    }
+
     /// Returns the slot of the batch that begins with `first`.
     pub fn slot(&self, first: OpNumber) -> &Slot {
         &self.slots[self.slot_index(first)]

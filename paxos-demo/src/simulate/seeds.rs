@@ -22,7 +22,7 @@ pub(super) fn run_schedule(seed: u64, schedule: u64, setting: &Setting) -> Outco
     let mut faults = FaultProfile::draw(&mut rng, setting.replicas, setting.durability);
     let rng = Rng::with_seed(rng.get_seed() ^ schedule);
     if schedule > 0 {
-        faults.leases = FaultProfile::draw_leases(&mut rng.clone());
+        faults.leases = faults.draw_leases(&mut rng.clone());
     }
     // In some seeds, requests and view changes arrive while the state machine is busy.
     let job_ns_max = (seed % 16 == 2).then_some(20 * MS);

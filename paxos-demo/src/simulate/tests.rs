@@ -7,7 +7,7 @@ use fastrand::Rng;
 
 use super::command::run_seeds;
 use super::seeds::{run_schedule, run_seed, run_with_faults};
-use super::{Case, Outcome, Setting};
+use super::{Case, Coverage, Outcome, Setting};
 use electrode_replica::Durability;
 use electrode_replica::internal::core::PlantedBug;
 use electrode_replica::internal::simulate::{FaultProfile, LinkModel, MS, Odds, operator};
@@ -69,6 +69,19 @@ fn no_rule_is_broken() {
         .all(|times| *times > clean_seeds());
     assert!(enough, "insufficient coverage: {coverage:?}");
     assert!(coverage[Case::SplitCommand] > clean_seeds() / 2, "too few commands were split: {coverage:?}");
+    assert!(coverage[Case::EncryptedKernelAck] > 0, "no kernel logged ciphertext");
+    assert_covers_production(coverage, summary.seeds);
+}
+
+/// Most seeds must run what users run by default, and some the alternatives.
+fn assert_covers_production(coverage: Coverage, seeds: u64) {
+    assert!(coverage[Case::EncryptingGroup] > seeds / 2, "too few groups encrypt: {coverage:?}");
+    for case in [Case::AuthenticatingGroup, Case::GroupWithoutKeys] {
+        assert!(coverage[case] > 0, "no seed has {case:?}");
+    }
+    for case in [Case::EncryptingKeyRetired, Case::StateReport, Case::RestoreThread, Case::InlineStep] {
+        assert!(coverage[case] > seeds / 4, "{case:?} occurs only {} times", coverage[case]);
+    }
 }
 
 /// A group starts with two members, adds two more, and loses data directories. An initial member may then not
@@ -197,6 +210,7 @@ fn assert_passes_without_bug(run: impl Fn(&Setting) -> Outcome) {
 fn operator_loses_no_write_and_repairs_group() {
     let summary = run_seeds(operator::run_seed, 0, by_tier(100, 1000), &Setting::default(), None);
     assert_eq!(summary.violation.map(|outcome| (outcome.seed, outcome.violation)), None);
+    assert_covers_production(summary.coverage, summary.seeds);
     assert!(summary.coverage[Case::VoterChange] > summary.seeds, "the groups did not grow");
     assert!(summary.coverage[Case::RequestedSnapshot] > 0, "no requested snapshot was stored");
     assert!(summary.coverage[Case::RefusedApplication] > 0, "no client refused another application");

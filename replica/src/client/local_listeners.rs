@@ -17,10 +17,18 @@ pub(crate) struct Candidates {
 
 impl Candidates {
     pub(super) fn of(config: &Group) -> Option<Self> {
-        Self::among(config, |ip| UdpSocket::bind((ip, 0)).is_ok())
+        Self::among(
+            config,
+            |ip| UdpSocket::bind((ip, 0)).is_ok(),
+            |config| session::Group::with_key_of(config).ok(),
+        )
     }
 
-    pub(crate) fn among(config: &Group, is_local: impl Fn(IpAddr) -> bool) -> Option<Self> {
+    pub(crate) fn among(
+        config: &Group,
+        is_local: impl Fn(IpAddr) -> bool,
+        open: impl FnOnce(&Group) -> Option<session::Group>,
+    ) -> Option<Self> {
         let (mut moved, mut members) = (config.clone(), Vec::new());
         for id in
             config.listen_addresses.keys().copied().filter(|id| usize::from(*id) < config.replicas.len())
@@ -33,7 +41,7 @@ impl Candidates {
             }
         }
         members.first()?;
-        Some(Self { members, group: session::Group::with_key_of(&moved).ok()? })
+        Some(Self { members, group: open(&moved)? })
     }
 
     /// Returns the candidates that respond at their address, because members on different hosts can have the same one.

@@ -57,9 +57,9 @@ impl<M: StateMachine> Replica<M> {
         self.donor.set_device_paces(device_paces);
     }
 
-    /// Restores snapshots on the caller's thread, so that a simulation decides when they reach the disk.
+    /// Restores snapshots as if the state machine lacked [`StateMachine::restores_concurrently`].
     #[cfg(feature = "simulation")]
-    pub(crate) fn restore_inline(&mut self) {
+    pub(crate) fn defer_restores(&mut self) {
         self.restorer.is_concurrent = false;
     }
 

@@ -39,9 +39,6 @@ pub(crate) struct Context {
     pub admitted: ReplicaSet,
     /// A restarted replica takes part in no view until it has completed the handshake with all peers, or until this time (D7).
     pub awaits_peers_until: Option<u64>,
-    /// Whether the core polls the snapshot restore thread instead of blocking on it. Simulations leave this
-    /// off, because the outputs would depend on thread timing.
-    pub polls_restores: bool,
     /// Whether this replica, as leader, relies on the members' lease grants (L12).
     pub uses_lease: bool,
     /// Set once a snapshot has written `Some(None)` or `Some(())` as `None` (M17).
@@ -79,7 +76,6 @@ impl Context {
             removed,
             wall_clock_ms: 0,
             failure: None,
-            polls_restores: false,
             counters,
             leader_failures: 0,
             responses,

@@ -299,7 +299,7 @@ impl Driver {
 
     /// Runs only the part of a step that local requests need: sends them, and replies if the kernel has
     /// already counted their quorum.
-    fn local_step(&mut self) -> Result<Option<(Duration, WakePolicy)>, DriverError> {
+    pub(crate) fn local_step(&mut self) -> Result<Option<(Duration, WakePolicy)>, DriverError> {
         self.begin_step();
         self.poll_log_space();
         self.poll_local();

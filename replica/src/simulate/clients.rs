@@ -36,6 +36,7 @@ impl Client {
 
 /// All clients, and the outcomes that they observed.
 pub(super) struct Clients {
+    /// Holds the client key, which the operator's clients share.
     pub group: Group,
     /// The `Instant` that stands for virtual time zero.
     pub origin: Instant,
@@ -57,7 +58,7 @@ impl Clients {
         workload: Box<dyn Workload>,
     ) -> Self {
         let mut clients = Self {
-            group: Group::new(config).with_keys(config, profile.authenticated),
+            group: Group::new(config),
             origin: Instant::now(),
             all: Vec::new(),
             next_id: 1,

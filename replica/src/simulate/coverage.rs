@@ -6,6 +6,19 @@ use std::ops::{AddAssign, Index, IndexMut};
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Case {
     ProcessStart,
+    GroupWithoutKeys,
+    AuthenticatingGroup,
+    EncryptingGroup,
+    /// The checker decrypts an op that only the kernel log holds.
+    EncryptedKernelAck,
+    /// A rotation of encrypting keys completes.
+    EncryptingKeyRetired,
+    /// A member sends the digest of its state to a peer.
+    StateReport,
+    /// A member waits for the thread that restores a snapshot.
+    RestoreThread,
+    /// A client's thread runs a step of a sleeping leader.
+    InlineStep,
     /// A leader starts a view.
     View,
     /// A member replaces its log.

@@ -10,6 +10,7 @@ use super::bytecode::Programs;
 use super::check::{Ack, Violation};
 use super::fault_profile::{MS, US};
 use super::frame::Frame;
+use super::keys::Rotation;
 use super::machine::{Machine, Process};
 use super::world::{SimEvent, World};
 
@@ -207,7 +208,7 @@ impl World {
         if outcome.rang {
             self.ring_doorbell(node);
         }
-        trace!(self, "r{node} cpu{cpu} {}: {}", outcome.verdict.name(), describe(frame));
+        trace!(self, "r{node} cpu{cpu} {}: {}", outcome.verdict.name(), describe(frame, self.keys));
         match outcome.action {
             Action::Pass => self.deliver(node, frame),
             Action::Drop => {}
@@ -237,7 +238,7 @@ impl World {
         }
         let full = machine.inbox.len() >= self.profile.socket_room || self.scenario_socket_is_full(node);
         if full || self.profile.socket_loses.hit(&mut self.rng) {
-            trace!(self, "r{node} socket loses {}", describe(frame));
+            trace!(self, "r{node} socket loses {}", describe(frame, self.keys));
             return;
         }
         let bytes = datagram.payload(frame).to_vec();
@@ -274,11 +275,12 @@ impl World {
 }
 
 /// Summarises a frame for the trace.
-pub(super) fn describe(bytes: &[u8]) -> String {
+pub(super) fn describe(bytes: &[u8], keys: Rotation) -> String {
     // Ethernet, IPv4, UDP: the frames of this simulation have no options.
     let Some(payload) = bytes.get(42..) else { return "a short frame".into() };
     let hosts = || (bytes[29], bytes[33]);
-    let Ok((header, body)) = wire::parse(payload) else {
+    let payload = keys.decrypt(payload);
+    let Ok((header, body)) = wire::parse(&payload) else {
         return format!("{:?} a foreign datagram", hosts());
     };
     let (from, to) = hosts();

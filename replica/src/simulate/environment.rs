@@ -18,7 +18,6 @@ use super::check::Violation;
 use super::encoder::SimEncoder;
 use super::fault_profile::{MS, PAYLOAD_BYTES, Timeouts};
 use super::kernel_path::{SimKernel, read_pinned_log};
-use super::keys;
 use super::machine::{READ_CACHE_ENTRIES, new_kernel};
 use super::storage::{WatchedStorage, write_files};
 use super::transport::{SimSocket, SimTransport};
@@ -84,8 +83,8 @@ impl Environment for SimEnvironment {
 
     fn read_keys(&self, _: &Path, _: &Group) -> Result<KeyFile, KeyFileError> {
         let mut world = lock(&self.shared);
-        world.nodes[self.node].key_step_read = world.key_step;
-        Ok(keys::at_step(world.key_step))
+        world.nodes[self.node].key_step_read = world.keys.step;
+        Ok(world.keys.key_file())
     }
 
     fn has_file(&self, dir: &Path, name: &str) -> io::Result<bool> {
@@ -134,15 +133,9 @@ impl Environment for SimEnvironment {
         (machine.stepper, machine.pinned_log, machine.lost_power) = (stepper, None, false);
         (machine.volume.confirmed, machine.volume.has_failed_write) = (Confirmed::at_start(&opened), false);
         world.check_start(node, &opened);
-        let stages_snapshots = world.restores_inline();
         drop(world);
-        let storage = Box::new(WatchedStorage {
-            shared,
-            node,
-            inner: opened.storage,
-            stages_snapshots,
-            completions: [].into(),
-        });
+        let storage =
+            Box::new(WatchedStorage { shared, node, inner: opened.storage, completions: [].into() });
         Ok(storage::Opened { storage, ..opened })
     }
 
@@ -255,18 +248,13 @@ fn copy_limits(from: &Group, to: &mut Group) {
 }
 
 impl World {
-    /// In the other seeds, a thread restores each snapshot, and the process waits for it.
-    pub(super) fn restores_inline(&self) -> bool {
-        self.profile.has_operator || self.seed.is_multiple_of(2)
-    }
-
     /// Returns whether this start of a member has a kernel log even with `disk`, as with `fast_ack = true` or release 0.1.6.
     fn asks_for_kernel_log(&self, node: usize) -> bool {
-        match self.seed % 3 {
+        match self.seed % 5 {
             _ if self.scenario.is_some() => true,
-            0 => false,
+            0 => (node + self.nodes[node].starts as usize).is_multiple_of(2),
             1 => true,
-            _ => (node + self.nodes[node].starts as usize).is_multiple_of(2),
+            _ => false,
         }
     }
 

@@ -4,6 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use electrode::internal::simulation::SimulatedSalts;
+
+use super::coverage::Case;
 use super::dns::finish_lookup;
 use super::fault_profile::MS;
 use super::machine::{Cpu, Process};
@@ -15,6 +18,7 @@ use crate::ambient::simulated::{Installed, Sources, Work, install};
 pub(super) struct Simulator {
     pub shared: Shared,
     _sources: Installed,
+    _salts: SimulatedSalts,
 }
 
 impl Simulator {
@@ -23,7 +27,8 @@ impl Simulator {
         fastrand::seed(world.rng.u64(..));
         let (origin, now, rng) = (world.clients.origin, world.clock(), world.rng.fork().into());
         let shared = Arc::new(Mutex::new(world));
-        Self { _sources: install(VirtualSources { shared: shared.clone(), origin, now, rng }), shared }
+        let sources = VirtualSources { shared: shared.clone(), origin, now, rng };
+        Self { shared, _sources: install(sources), _salts: SimulatedSalts::install() }
     }
 }
 
@@ -63,6 +68,11 @@ impl Sources for VirtualSources {
             return hung.push(work);
         }
         work();
+    }
+
+    fn consumer_delay(&self) -> Duration {
+        lock(&self.shared).checker.coverage[Case::RestoreThread] += 1;
+        Duration::from_nanos(self.rng.borrow_mut().u64(..3 * MS))
     }
 }
 
@@ -122,6 +132,7 @@ pub(super) fn run_until(shared: &Shared, until: u64) {
             SimEvent::Tick => {
                 let (next, watcher) = ((world.now / MS + 1) * MS, world.watcher.clone());
                 world.schedule(next, SimEvent::Tick);
+                world.rotate_keys();
                 watcher.iter().for_each(|watcher| crate::util::lock(watcher).on_tick(&mut world));
             }
             SimEvent::EndFaults => world.end_faults(),

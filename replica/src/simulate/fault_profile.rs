@@ -1,7 +1,7 @@
 //! The fault profile of a run, generated from its seed: sizes, kinds of faults and their rates.
 //!
 //! This is swarm testing: each seed enables only some faults, because enabling all at once hides some bugs.
-//! The distribution is not tuned to any planted bug.
+//! Most seeds have the default of each setting. The distribution is not tuned to any planted bug.
 
 use fastrand::Rng;
 
@@ -55,6 +55,28 @@ pub struct LinkModel {
     pub alternate_latency_ns: Option<(u64, u64)>,
 }
 
+/// What the keys of a group do. They rotate during the run, and forged frames lack only the key.
+#[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
+pub enum Protection {
+    /// The group has no keys.
+    #[default]
+    None,
+    /// Members authenticate each other, and clients need no key.
+    Authentication,
+    /// Members and clients encrypt, as after `paxos-demo init`.
+    Encryption,
+}
+
+impl Protection {
+    pub(super) fn draw(rng: &mut Rng) -> Self {
+        match rng.u8(0..8) {
+            0 => Self::Authentication,
+            7 => Self::None,
+            _ => Self::Encryption,
+        }
+    }
+}
+
 /// The configuration and fault rates of one run.
 #[derive(Clone, Debug, Default)]
 pub struct FaultProfile {
@@ -63,8 +85,7 @@ pub struct FaultProfile {
     /// The number of learners, which have the highest indexes.
     pub learners: usize,
     pub durability: Durability,
-    /// The group has keys, which rotate during the run. Forged frames lack only the key.
-    pub authenticated: bool,
+    pub protection: Protection,
     /// No host has kernel programs.
     pub udp_only: bool,
     /// cluster.toml has host names instead of addresses.
@@ -192,7 +213,7 @@ impl FaultProfile {
             },
             encode_ns_max: [0, 0, 0, MS, 20 * MS, 200 * MS][rng.usize(0..6)],
             gone_every_ns: [0, 0, 0, 0, 300 * MS, 1500 * MS][rng.usize(0..6)],
-            authenticated: rng.u8(0..3) == 0,
+            protection: Protection::draw(rng),
             playback_every_ns: [0, 0, 0, 10 * MS, 20 * MS, 80 * MS][rng.usize(0..6)],
             leave_every_ns: [0, 0, 0, 100 * MS, 400 * MS][rng.usize(0..5)],
             restore_every_ns: [0, 0, 0, 100 * MS, 400 * MS][rng.usize(0..5)],
@@ -201,7 +222,7 @@ impl FaultProfile {
                 1 => Some((rng.usize(0..2), -YEAR_MS)),
                 _ => None,
             },
-            durability: if rng.u8(0..3) == 0 { Durability::Process } else { Durability::Disk },
+            durability: if rng.u8(0..4) == 0 { Durability::Process } else { Durability::Disk },
             full_every_ns: [0, 0, 0, 100 * MS, 400 * MS][rng.usize(0..5)],
             learners: [0, 0, 0, 0, 0, 1, 1, 2][rng.usize(0..8)],
             vote_every_ns: [0, 0, 0, 60 * MS, 200 * MS][rng.usize(0..5)],
@@ -240,11 +261,15 @@ impl FaultProfile {
             members: size,
             // An explicit group size counts voters.
             learners: if members.is_some() { 0 } else { rare.learners.min(size - 2) },
-            durability: durability.unwrap_or([Durability::Memory, rare.durability][rng.usize(0..2)]),
+            durability: durability.unwrap_or(if rng.usize(0..4) == 0 {
+                Durability::Memory
+            } else {
+                rare.durability
+            }),
             clients: rng.usize(1..7),
             log_slots: [4, 4, 8, 16][rng.usize(0..4)],
             quorum_window: [8, 16, 32][rng.usize(0..3)],
-            batch_one: rng.bool(),
+            batch_one: rng.u8(0..3) == 0,
             pipeline_batches: rng.usize(1..5),
             repair_ops: rng.u64(1..20),
             log_bytes_max: [600, 3000, 60_000][rng.usize(0..3)],
@@ -282,7 +307,7 @@ impl FaultProfile {
             has_names: rare_rng.u8(0..4) == 0,
             dns_fails: pick(rare_rng, &[0, 20, 3]),
             gate_race: pick(rare_rng, &[0, 4, 1]),
-            leases: Self::draw_leases(rare_rng),
+            leases: rare.draw_leases(rare_rng),
             withheld_grants: [0, 0, 0, rare_rng.u32(..)][rare_rng.usize(0..4)],
             halts_hosts: rare_rng.u8(0..4) > 0,
             ..rare
@@ -295,13 +320,22 @@ impl FaultProfile {
         profile
     }
 
-    /// Most groups have no leases, which is the default. In the others, all hosts use them, or only some.
-    pub fn draw_leases(rng: &mut Rng) -> u32 {
-        match rng.u8(0..8) {
+    /// Most groups have no leases, which is the default. In the others, all hosts use them, or only some. The few groups
+    /// that do not encrypt have leases more often, because only they can use the kernel read cache.
+    pub fn draw_leases(&self, rng: &mut Rng) -> u32 {
+        match rng.u8(0..if self.encrypts() { 9 } else { 4 }) {
             0 | 1 => u32::MAX,
             2 => rng.u32(..),
             _ => 0,
         }
+    }
+
+    pub(super) fn has_keys(&self) -> bool {
+        self.protection != Protection::None
+    }
+
+    pub(super) fn encrypts(&self) -> bool {
+        self.protection == Protection::Encryption
     }
 
     pub(super) fn uses_leases(&self, node: usize) -> bool {

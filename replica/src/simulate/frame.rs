@@ -28,8 +28,9 @@ pub(super) fn header(frame: &[u8]) -> Option<Header> {
     wire::parse(datagram(frame)?).ok().map(|(header, _)| *header)
 }
 
-pub(super) fn peer_message(frame: &[u8]) -> Option<PeerMessage> {
-    let (_, body) = wire::parse(datagram(frame)?).ok()?;
+/// Parses a decrypted datagram.
+pub(super) fn peer_message(datagram: &[u8]) -> Option<PeerMessage> {
+    let (_, body) = wire::parse(datagram).ok()?;
     let Packet::Peer(bytes) = Packet::parse(body).ok()? else { return None };
     codec::decode(bytes).ok()
 }

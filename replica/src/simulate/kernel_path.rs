@@ -31,13 +31,13 @@ use crate::core::plant::PlantedBug;
 pub(super) const TEMPLATE_ADDRESS: SocketAddr =
     SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::new(239, 192, 69, 67), 7000));
 
-/// Reads the pinned log of a dead process: the ops of `view` after `from`. Returns `None` if there is a gap.
-/// This mirrors the library's reader.
+/// Reads the pinned log of a dead process: the ops of `view` after `from`. Returns `None` if there is a gap,
+/// or an entry that the pinned keys do not decrypt. This mirrors the library's reader.
 pub(super) fn read_pinned_log(kernel: &Kernel, from: OpNumber, view: View) -> Option<Vec<LogEntry>> {
     let gate = kernel.gate();
     let (mut entries, mut at) = (Vec::new(), from);
     while at < gate.op {
-        let Slot { epoch, view: slot_view, first, last, payload, .. } = kernel.slot(at.next());
+        let slot @ Slot { epoch, view: slot_view, first, last, .. } = kernel.slot(at.next());
         if at == from && View(*slot_view) != view {
             break;
         }
@@ -45,7 +45,8 @@ pub(super) fn read_pinned_log(kernel: &Kernel, from: OpNumber, view: View) -> Op
             return None;
         }
         let (first, last) = (OpNumber(*first), OpNumber(*last));
-        entries.push(LogEntry { view, first, last, payload: payload.clone().into() });
+        let payload = kernel.plaintext(slot, kernel.keys.iter().flatten().cloned())?.into();
+        entries.push(LogEntry { view, first, last, payload });
         at = last;
     }
     Some(entries)

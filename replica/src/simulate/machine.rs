@@ -182,6 +182,8 @@ pub(super) struct Machine {
     /// The key rotation step that the process uses, and the one that it has last read.
     pub key_step: u32,
     pub key_step_read: u32,
+    /// When the sleep of the driver's thread times out.
+    pub parked_until: u64,
     pub config_file: ConfigFile,
     /// The cluster.toml that an operator has put on this host.
     pub config: Option<Group>,
@@ -254,6 +256,7 @@ impl Machine {
             stepper: None,
             background_due: [None; 3],
             key_step_read: 0,
+            parked_until: 0,
             config: None,
             if_empty: IfEmpty::New,
             joins: false,

@@ -193,18 +193,22 @@ impl World {
             }
             _ => {
                 let mut payload = datagram.payload(frame).to_vec();
-                let (bytes, _) = payload.split_at_mut_checked(HEADER_BYTES)?;
+                let (bytes, body) = payload.split_at_mut_checked(HEADER_BYTES)?;
                 let header = Header::mut_from_bytes(bytes).ok()?;
                 forge_header(header, rng, self.profile.members);
                 let mut from = (NON_MEMBER, datagram.from.port()).into();
-                if self.profile.authenticated {
+                if self.profile.has_keys() {
                     // Spoof the address of the header's sender, without having the key.
                     let sender_addr = self.nodes.get(usize::from(header.sender)).map(|machine| machine.addr);
                     from = sender_addr.unwrap_or(datagram.from);
-                    match rng.u8(0..4) {
+                    match rng.u8(0..5) {
                         0 => header.auth_tag = rng.u64(..).into(),
                         1 => keys::foreign().seal(header, &[]),
                         2 => header.targets = u32::MAX.into(),
+                        // A header tag leaves it to the cipher to notice this (E4).
+                        3 if self.profile.encrypts() && !body.is_empty() => {
+                            body[rng.usize(..body.len())] ^= 1
+                        }
                         _ => {}
                     }
                 }

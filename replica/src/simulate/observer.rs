@@ -12,6 +12,7 @@ use crate::core::{Action, GateRole, ReplicaEvent, Warning};
 use crate::node::driver::Observer;
 use crate::simulate::coverage::Case;
 use crate::storage::Opened;
+use crate::wire::peer::PeerMessage;
 
 /// Reports a replica's events and actions to the checker.
 pub(super) struct CheckerObserver {
@@ -40,6 +41,8 @@ impl Observer for CheckerObserver {
 
     fn action(&mut self, action: &Action) {
         let mut world = lock(&self.shared);
+        world.checker.coverage[Case::StateReport] +=
+            u64::from(matches!(action, Action::Send { message: PeerMessage::StateReport(_), .. }));
         if world.profile.has_operator {
             let is_watched = match action {
                 Action::Reply { .. } | Action::ExpectIncarnation { .. } => true,

@@ -2,11 +2,12 @@
 
 use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
 
 use super::check::Violation;
 use super::effect::{Killed, effect};
 use super::environment::SimEnvironment;
-use super::fault_profile::{MS, PAYLOAD_BYTES, US};
+use super::fault_profile::{MS, Odds, PAYLOAD_BYTES, US};
 use super::machine::{ConfigFile, Driver, Process, RestartMode};
 use super::membership;
 use super::observer::CheckerObserver;
@@ -85,7 +86,7 @@ impl World {
         (machine.process, machine.control, machine.admin, machine.watchdog) =
             (Process::Dead, None, None, None);
         (machine.kill_pending, machine.kill_countdown, machine.stopping_since) = (false, None, None);
-        (machine.doorbell_armed, machine.wake_at) = (false, u64::MAX);
+        (machine.doorbell_armed, machine.wake_at, machine.parked_until) = (false, u64::MAX, 0);
         machine.inbox.clear();
         let (start, restart) = (machine.starts, machine.restart);
         trace!(self, "r{node} is dead");
@@ -227,7 +228,7 @@ fn open_member(
 
 /// Does what `Builder::start` does, except for starting threads.
 fn open_node(shared: &Shared, node: usize, group: Group, mode: StartMode) -> Result<Box<Driver>, OpenError> {
-    let (if_empty, factory, restores_inline) = {
+    let (if_empty, factory) = {
         let mut world = lock(shared);
         if mode == StartMode::Bootstrap && !group.auto_bootstrap && !world.nodes[node].volume.is_marked {
             world.report(Err(Violation::new(
@@ -247,7 +248,7 @@ fn open_node(shared: &Shared, node: usize, group: Group, mode: StartMode) -> Res
             true => machines_on(&world.nodes[node], &world.profile),
             false => world.clients.workload.machines(),
         };
-        (if_empty, factory, world.restores_inline())
+        (if_empty, factory)
     };
     let (opened, clients) = open_member(shared, node, &group, if_empty)?;
     {
@@ -275,14 +276,14 @@ fn open_node(shared: &Shared, node: usize, group: Group, mode: StartMode) -> Res
     if seed.is_multiple_of(2) && lock(shared).profile.value_bytes_max > PAYLOAD_BYTES[0] {
         driver.replica_mut().limit_transfers(1);
     }
-    if restores_inline {
-        driver.replica_mut().restore_inline();
+    // The operator's state machines make this choice themselves.
+    if seed.is_multiple_of(3) && !lock(shared).profile.has_operator {
+        driver.replica_mut().defer_restores();
     }
     driver.observe(Box::new(CheckerObserver { shared: shared.clone(), node }));
     let World { nodes, profile, .. } = &mut *lock(shared);
     let machine = &mut nodes[node];
     if profile.tests_applications {
-        driver.replica_mut().poll_background_threads();
         driver.watch_memory(|limit| Ok(MemoryWatch::simulated(limit, machine.free_memory.clone())));
         machine.watchdog = Some(watchdog);
     }
@@ -302,7 +303,7 @@ pub(super) fn step(shared: &Shared, node: usize) {
 }
 
 fn step_driver(shared: &Shared, node: usize, mut driver: Box<Driver>) {
-    let (mut control, change, learners) = {
+    let (mut control, change, learners, is_inline) = {
         let mut world = lock(shared);
         if world.has_unread_keys(node) | world.update_config(node, driver.replica().config().member_count()) {
             world.request_reload(node);
@@ -311,21 +312,27 @@ fn step_driver(shared: &Shared, node: usize, mut driver: Box<Driver>) {
             world.nodes[node].control.take().expect("the process is open"),
             world.pending_change(),
             world.new_learners(),
+            world.draw_inline_step(node, &driver),
         )
     };
     // The result is the time to sleep, or `None` after a clean shutdown.
     let stepped = catch_unwind(AssertUnwindSafe(|| {
         driver.endpoint_mut().disarm();
-        let Some(sleep_max) = control.poll(&mut driver) else { return driver.close().map(|()| None) };
-        driver.poll_reload();
-        membership::add_next_learner(&mut driver, &learners);
-        if change.is_some_and(|change| change.submit(&mut driver)) {
-            lock(shared).requested_change = None;
-        }
-        let job = lock(shared).draw_job();
-        let sleep = match job {
-            Some((calls, ns)) => driver.step_slowly(calls, ns)?,
-            None => driver.step()?,
+        let (sleep, sleep_max) = if is_inline {
+            (driver.local_step()?, Duration::MAX)
+        } else {
+            let Some(sleep_max) = control.poll(&mut driver) else { return driver.close().map(|()| None) };
+            driver.poll_reload();
+            membership::add_next_learner(&mut driver, &learners);
+            if change.is_some_and(|change| change.submit(&mut driver)) {
+                lock(shared).requested_change = None;
+            }
+            let job = lock(shared).draw_job();
+            let sleep = match job {
+                Some((calls, ns)) => driver.step_slowly(calls, ns)?,
+                None => driver.step()?,
+            };
+            (sleep, sleep_max)
         };
         driver.replica().check_invariants();
         let sleeps = sleep.filter(|(_, policy)| driver.endpoint_mut().arm(*policy));
@@ -348,7 +355,10 @@ fn step_driver(shared: &Shared, node: usize, mut driver: Box<Driver>) {
             let awake = machine.doorbell_rung || !machine.inbox.is_empty();
             let pause = world.rng.u64(2 * US..20 * US);
             let sleep = (sleep * 1000).div_ceil(world.profile.clock_rate(node));
-            let at = world.now + if awake { pause } else { sleep.max(pause) };
+            // An inline step can only shorten the sleep of the driver's thread.
+            let limit = if is_inline { world.nodes[node].parked_until } else { u64::MAX };
+            world.nodes[node].parked_until = (world.now + sleep).min(limit);
+            let at = (world.now + pause).max(if awake { 0 } else { world.nodes[node].parked_until });
             world.wake(node, at);
             world.schedule_background(node);
         }
@@ -383,6 +393,22 @@ fn step_driver(shared: &Shared, node: usize, mut driver: Box<Driver>) {
 }
 
 impl World {
+    /// Draws whether a client's thread runs this step, as the Redis front end does while the driver's thread sleeps.
+    /// It may find the queue empty, because the driver can take a request before the client rings.
+    fn draw_inline_step(&mut self, node: usize, driver: &Driver) -> bool {
+        let machine = &self.nodes[node];
+        let has_requests = machine.admin.as_ref().is_some_and(|admin| admin.queue.has_requests());
+        let is_inline = self.now < machine.parked_until
+            && driver.all_actions_executed()
+            && driver.replica().is_leading()
+            // A signal wakes the driver's thread, and a script relies on the order of whole steps.
+            && machine.stopping_since.is_none()
+            && self.scenario.is_none()
+            && Odds(if has_requests { 2 } else { 16 }).hit(&mut self.rng);
+        self.checker.coverage[Case::InlineStep] += u64::from(is_inline);
+        is_inline
+    }
+
     /// For a slow state machine, draws how many calls its next run (job) makes and how long it takes. Most jobs are short.
     fn draw_job(&mut self) -> Option<(u32, u64)> {
         let ns = self.profile.job_ns_max? >> self.rng.u32(..12);

@@ -5,7 +5,7 @@ use electrode::internal::model::frame;
 
 use super::clients::{Client, Clients};
 use super::fault_profile::{MS, US};
-use super::frame::{Frame, build, peer_message};
+use super::frame::{Frame, build, datagram, peer_message};
 use super::machine::Process;
 use super::workload::{Context, Response, Workload};
 use super::world::{SimEvent, World};
@@ -105,7 +105,8 @@ impl World {
         let Clients { group, all, .. } = &mut self.clients;
         let Client { session, read_batcher, command, observed_op_at_start: after, .. } = &mut all[index];
         let (mut outcome, due) = (None, session.resend_at());
-        read_batcher.receive(group, datagram.payload(bytes), now, |packet| {
+        let mut datagram = datagram.payload(bytes).to_vec();
+        read_batcher.receive(group, group.decrypt(&mut datagram), now, |packet| {
             if !session.is_busy() {
                 return;
             }
@@ -193,6 +194,8 @@ impl World {
     /// Returns whether the network drops this frame because it reports a member's wall-clock time.
     pub(super) fn loses_clock_report(&self, frame: &[u8]) -> bool {
         self.clients.workload.loses_clock_reports(self.now)
-            && matches!(peer_message(frame), Some(PeerMessage::Info(_)))
+            && datagram(frame).is_some_and(|datagram| {
+                matches!(peer_message(&self.keys.decrypt(datagram)), Some(PeerMessage::Info(_)))
+            })
     }
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use electrode::internal::abi::Kind;
 
-use super::frame::{Frame, header, peer_message};
+use super::frame::{Frame, datagram, header, peer_message};
 use super::workload::Workload;
 use crate::client::session::Group;
 
@@ -161,10 +161,10 @@ impl Link {
     }
 }
 
-/// Returns the name that scenarios use for a packet's kind.
+/// Returns the name that scenarios use for a packet's kind. Scenarios do not encrypt.
 fn kind_of(frame: &[u8]) -> Option<String> {
     let text = match header(frame)?.kind()? {
-        Kind::Message => format!("{:?}", peer_message(frame)?),
+        Kind::Message => format!("{:?}", peer_message(datagram(frame)?)?),
         kind => format!("{kind:?}"),
     };
     // `Nack` and `NeedPrepares` both request missing ops, so scripts call both `NeedPrepares`.

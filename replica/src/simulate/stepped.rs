@@ -32,6 +32,10 @@ impl Sources for StoppedClock {
     fn spawn(&self, work: Work) {
         std::thread::spawn(work);
     }
+
+    fn consumer_delay(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// A new member without a driver thread.
@@ -52,10 +56,7 @@ impl SteppedNode {
         (options.if_empty, options.read_cache) = (IfEmpty::New, true);
         options.endpoint = Some(Box::new(move |config| config.backend = backend));
         let clients = options.attach_clients();
-        let mut node =
-            assemble(Factory::boxed(M::default), options.open()?, NodeOptions::default(), clients)?;
-        node.driver.replica_mut().poll_background_threads();
-        Ok(Self(node))
+        assemble(Factory::boxed(M::default), options.open()?, NodeOptions::default(), clients).map(Self)
     }
 
     /// Runs one iteration of the event loop, without the sleep.

@@ -120,8 +120,6 @@ pub(super) struct WatchedStorage {
     pub shared: Shared,
     pub node: usize,
     pub inner: Box<dyn Storage>,
-    /// Whether incoming snapshots go to a file as they arrive. A restore thread must not write files, because no seed controls it.
-    pub stages_snapshots: bool,
     /// The durable ops of a slow disk, each with the time from which the process sees it.
     pub completions: VecDeque<(u64, OpNumber)>,
 }
@@ -257,7 +255,7 @@ impl Storage for WatchedStorage {
     }
 
     fn snapshot_staging(&self) -> Staging {
-        if self.stages_snapshots { self.inner.snapshot_staging() } else { Staging::default() }
+        self.inner.snapshot_staging()
     }
 
     fn write_snapshot(&mut self, snapshot: Box<Snapshot>) -> Result<(), StorageError> {

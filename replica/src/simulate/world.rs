@@ -12,9 +12,11 @@ use fastrand::Rng;
 use super::bytecode::Programs;
 use super::check::{Checker, Violation};
 use super::clients::Clients;
+use super::coverage::Case;
 use super::dns::name_of;
-use super::fault_profile::{FaultProfile, MS};
+use super::fault_profile::{FaultProfile, MS, Protection};
 use super::frame::Frame;
+use super::keys::Rotation;
 use super::links::LinkState;
 use super::machine::{Background, Machine};
 use super::scenario_state::ScenarioState;
@@ -160,8 +162,7 @@ pub(super) struct World {
     pub interrupted: u32,
     /// The event loop, which an interrupted process re-enters until the given time.
     pub event_loop: fn(&Shared, u64),
-    /// The current step of the key rotation.
-    pub key_step: u32,
+    pub keys: Rotation,
     pub keys_change_at: u64,
     pub requested_change: Option<RequestedChange>,
     pub faults_ended: bool,
@@ -184,13 +185,21 @@ impl World {
             .map(|id| Machine::new(id, config.replicas[id], profile.quorum_window))
             .collect();
         let clients = Clients::new(&profile, &config, &mut rng, workload);
+        let keys = Rotation { protection: profile.protection, step: 0 };
+        keys.set_client_key(&clients.group);
+        let mut checker = Checker::new(profile.members, profile.voters(), profile.durability);
+        checker.coverage[match profile.protection {
+            Protection::None => Case::GroupWithoutKeys,
+            Protection::Authentication => Case::AuthenticatingGroup,
+            Protection::Encryption => Case::EncryptingGroup,
+        }] += 1;
         Self {
             now: 0,
             seed: 0,
             clock: Arc::default(),
             rng,
             links: vec![vec![LinkState::default(); profile.members]; profile.members],
-            checker: Checker::new(profile.members, profile.voters(), profile.durability),
+            checker,
             verdicts: BTreeMap::new(),
             profile,
             bugs,
@@ -210,7 +219,7 @@ impl World {
             trace,
             interrupted: 0,
             event_loop,
-            key_step: 0,
+            keys,
             keys_change_at: 0,
             requested_change: None,
             faults_ended: false,
@@ -292,9 +301,9 @@ fn cluster_config(profile: &FaultProfile) -> Group {
     // The number of learners.
     config.observers = profile.learners;
     config.set_durability(profile.durability);
-    // The simulated clients have no key file, and some seeds run without keys.
-    config.protected = false;
-    config.key_file = profile.authenticated.then(|| "keys".into());
+    config.protected = profile.encrypts();
+    config.key_file = profile.has_keys().then(|| "keys".into());
+    config.client_key_file = profile.encrypts().then(|| "client-keys".into());
     if profile.has_names {
         config.host_names.addresses =
             (0..profile.members).map(|member| (member, format!("{}:{PORT}", name_of(member)))).collect();

@@ -249,7 +249,7 @@ fn fault_profile(rng: &mut Rng, duration: Duration) -> FaultProfile {
         batch_one: false,
         fsync_ns_max: drawn.fsync_ns_max.min(MS / 2),
         encode_ns_max: drawn.encode_ns_max.min(20 * MS),
-        authenticated: false,
+        protection: crate::simulate::fault_profile::Protection::None,
         // An application's checks may compare cluster time with true time.
         halts_hosts: false,
         // No members are added, lost for good or restored from backups, and no old traffic is replayed.

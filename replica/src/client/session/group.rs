@@ -127,6 +127,12 @@ impl Group {
         self.key.set(key);
     }
 
+    /// Shares the client key of `other`, including its later changes.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn with_key_from(self, other: &Self) -> Self {
+        Self { key: other.key.clone(), ..self }
+    }
+
     pub(super) fn encrypts(&self) -> bool {
         self.key.encrypts()
     }

@@ -15,11 +15,6 @@ use crate::wire::message::{ClientReply, ReplyStatus};
 const QUICK_JOB_NS: u64 = 2_000_000;
 
 impl<M: StateMachine> Replica<M> {
-    /// Lets the core poll the threads that restore and hash the state, instead of waiting for them.
-    pub(crate) fn poll_background_threads(&mut self) {
-        self.ctx.polls_restores = true;
-    }
-
     /// Runs jobs on this thread, until there is no work left.
     pub fn run_jobs(&mut self) {
         while self.has_job()

@@ -50,7 +50,7 @@ pub(crate) struct StateCheck {
     /// Each member's digest of the state after `op`, including this replica's.
     reports: BTreeMap<ReplicaId, StateReport>,
     pinned: Option<PinnedState>,
-    pub(super) is_hashing: bool,
+    pub(in crate::core) is_hashing: bool,
     /// How long the last hash took.
     pub(super) hash_ns: u64,
     /// When the last round began or ended. The next round may start `pause_ns` later.
@@ -89,13 +89,13 @@ impl StateCheck {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Starts a round if one is due. Rounds need a driver with background threads, which `polls_restores` indicates.
+    /// Starts a round if one is due.
     pub(super) fn state_check_tick(&mut self) {
         let has_alarm = self.state_check.has_follower_alarm || self.divergence.since().is_some();
         let pause_ns = if has_alarm && self.has_early_round() { 0 } else { self.state_check.pause_ns };
         let Self { ctx, state_check: check, .. } = self;
         let (elapsed, op) = (ctx.now - check.last_at, self.state.last_op());
-        if !ctx.polls_restores || elapsed < pause_ns.max(HEARTBEATS * ctx.config.heartbeat_ns) {
+        if elapsed < pause_ns.max(HEARTBEATS * ctx.config.heartbeat_ns) {
             return;
         }
         if self.divergence.since().is_some() && self.peers.others().is_empty() {
@@ -131,8 +131,7 @@ impl<M: StateMachine> Replica<M> {
         let Self { ctx, state_check: check, .. } = self;
         let divisor = if self.state.is_leader() { 1 } else { FOLLOWER_PAUSE_DIVISOR };
         let is_early = ctx.now - check.last_at < check.pause_ns / divisor;
-        let is_ready = ctx.polls_restores
-            && self.state.pauses_after().is_none()
+        let is_ready = self.state.pauses_after().is_none()
             && !check.is_hashing
             && self.executor.pin_at.is_none()
             && (!is_early || has_early_round);

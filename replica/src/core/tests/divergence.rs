@@ -72,7 +72,6 @@ fn first_divergent_op_is_reported_once() {
 #[test]
 fn only_member_has_no_alarm() {
     let mut leader = leading(1);
-    leader.ctx.polls_restores = true;
     leader.divergence.on_responses_differ(&mut leader.ctx, id(1), op(0), op(0));
     leader.divergence.on_states_differ(&mut leader.ctx, id(1), op(0));
     leader.on_tick(10_000 * MS);

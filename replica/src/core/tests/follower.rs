@@ -194,7 +194,7 @@ fn corrupt_snapshot_is_fetched_again() {
     for tries in 1..=3 {
         let mut snapshot = replica.restorer.start(op(3), bad.len() as u64, 8);
         snapshot.write(0, &bad);
-        snapshot.feed(bad.len() as u64, true);
+        snapshot.feed(bad.len() as u64);
         assert_eq!(replica.restore_fetched(snapshot), None);
         assert_eq!(replica.role() == RoleName::Stopped, tries == 3);
     }

@@ -14,8 +14,6 @@ const ROUND_MS: u64 = 1200;
 fn group(voters: usize, bugs: PlantedBugs) -> Network {
     let mut network = Network::new(voters, 0);
     for replica in &mut network.replicas {
-        replica.poll_background_threads();
-        replica.restorer.is_concurrent = false;
         replica.update_config(|config| (config.plants, config.follower_reads) = (bugs, true));
     }
     network.repairs = false;
@@ -139,10 +137,11 @@ fn majority_prevails_although_one_of_it_misses_a_round() {
     let mut network = group(3, PlantedBugs::NONE);
     network.repairs = true;
     taint(&mut network, 0, "wrong");
-    network.replicas[2].ctx.polls_restores = false;
+    // A member skips a round while it is still hashing.
+    network.replicas[2].state_check.is_hashing = true;
     network.run(ROUND_MS);
     assert_eq!(differing(&network), [1]);
-    network.replicas[2].ctx.polls_restores = true;
+    network.replicas[2].state_check.is_hashing = false;
     network.run(6 * ROUND_MS);
     assert_eq!((keys(&network), differing(&network)), (vec![1; 3], vec![]));
 }

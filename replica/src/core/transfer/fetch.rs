@@ -369,7 +369,7 @@ impl Download {
             return Some(ChunkResult::Complete(snapshot));
         }
         let bytes = self.requester.received();
-        let keeps_up = self.snapshot.as_mut()?.feed(bytes, !ctx.polls_restores);
+        let keeps_up = self.snapshot.as_mut()?.feed(bytes);
         self.waiting = (!keeps_up).then(|| (self.waiting_since().unwrap_or(ctx.now), ctx.now + POLL_NS));
         let waited = self.waiting_since().map_or(0, |since| ctx.now - since);
         let was_stalled = std::mem::replace(&mut self.is_stalled, waited >= hang_timeout_ns(&ctx.config));

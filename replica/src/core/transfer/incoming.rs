@@ -1,8 +1,7 @@
 //! Restores a snapshot into a new state machine while it arrives.
 //!
 //! [`StateMachine::restore`] blocks on its input, so it runs on a thread that reads from a bounded queue. The
-//! replica requests no more data while the queue is full. A real node polls the queue. A simulated replica
-//! blocks on the thread instead, so that thread timing cannot affect the core's behaviour.
+//! replica requests no more data while the queue is full. It polls the thread, and never blocks on it.
 //!
 //! The receiver holds less than 13 MiB of encoded bytes: [`QUEUED_BYTES`], a request window of 4 MiB, and a few chunks.
 //! A machine without [`StateMachine::restores_concurrently`] is restored only when the whole snapshot is installed.
@@ -11,7 +10,6 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::{fmt, io, iter};
@@ -19,6 +17,7 @@ use std::{fmt, io, iter};
 use bytes::Bytes;
 use electrode::types::OpNumber;
 
+use crate::ambient::Consumer;
 use crate::core::service::Service;
 use crate::core::snapshot::{CHUNK_BYTES, StagedSnapshot, Staging};
 use crate::machine::{Factory, STACK_BYTES, StateMachine, catch_app_panic, panic_message};
@@ -113,15 +112,14 @@ impl<M: StateMachine> Restorer<M> {
         };
         let is_abandoned = Arc::new(AtomicBool::new(false));
         let worker = if self.is_concurrent {
-            let (queue, chunks) = sync_channel(QUEUED_BYTES / CHUNK_BYTES);
             let stop = Arc::clone(&is_abandoned);
-            let run = move || {
+            let run = move |chunks: &mut dyn Iterator<Item = Vec<u8>>| {
                 let is_wanted = || !stop.load(Ordering::Relaxed);
-                let restored = restore(&mut chunks.iter().take_while(|_| is_wanted()));
+                let restored = restore(&mut chunks.take_while(|_| is_wanted()));
                 if is_wanted() { restored } else { Err("the transfer was abandoned".into()) }
             };
-            let thread = thread::Builder::new().name("restore".into()).stack_size(STACK_BYTES).spawn(run);
-            Worker::Thread { queue: Some(queue), thread }
+            let thread = thread::Builder::new().name("restore".into()).stack_size(STACK_BYTES);
+            Worker::Thread(Consumer::spawn(thread, QUEUED_BYTES / CHUNK_BYTES, run))
         } else {
             Worker::Deferred { bytes: Vec::new(), restore: Mutex::new(Box::new(restore)) }
         };
@@ -134,17 +132,13 @@ impl<M: StateMachine> Restorer<M> {
             is_abandoned,
             lacks_space,
             worker,
-            may_block: true,
             abandoned_threads: Arc::clone(&self.abandoned_threads),
         }
     }
 }
 
 enum Worker {
-    Thread {
-        queue: Option<SyncSender<Vec<u8>>>,
-        thread: io::Result<JoinHandle<Outcome>>,
-    },
+    Thread(io::Result<Consumer<Vec<u8>, Outcome>>),
     /// Buffers the whole snapshot, and restores it at install time after verifying its checksum. The mutex
     /// exists only to keep the replica `Sync`.
     Deferred {
@@ -171,7 +165,6 @@ pub(crate) struct IncomingSnapshot {
     is_abandoned: Arc<AtomicBool>,
     lacks_space: Arc<AtomicBool>,
     worker: Option<AssertUnwindSafe<Worker>>,
-    may_block: bool,
     abandoned_threads: Arc<AbandonedThreads>,
 }
 
@@ -201,17 +194,16 @@ impl IncomingSnapshot {
         }
     }
 
-    /// Passes the data before offset `received` to the worker, blocking if `may_block` is true. Returns false
+    /// Passes the data before offset `received` to the worker. Returns false
     /// if the worker's queue is full, or if all data has arrived and [`Self::finish`] would still block.
-    pub(crate) fn feed(&mut self, received: u64, may_block: bool) -> bool {
-        self.may_block = may_block;
+    pub(crate) fn feed(&mut self, received: u64) -> bool {
         // Hold back the latest chunk, so that no work is wasted on a small snapshot that is later abandoned.
         while self.released + CHUNK_LEN < received.min(self.total_bytes) {
             if !self.release_chunk() {
                 return false;
             }
         }
-        may_block || received < self.total_bytes || (self.release_chunk() && self.close())
+        received < self.total_bytes || (self.release_chunk() && self.close())
     }
 
     fn release_chunk(&mut self) -> bool {
@@ -221,9 +213,8 @@ impl IncomingSnapshot {
         };
         // If the thread has failed, `finish` reports why.
         match self.worker.as_deref_mut() {
-            Some(Worker::Thread { queue: Some(queue), .. }) if self.may_block => drop(queue.send(chunk)),
-            Some(Worker::Thread { queue: Some(queue), .. }) => {
-                if let Err(TrySendError::Full(chunk)) = queue.try_send(chunk) {
+            Some(Worker::Thread(Ok(thread))) => {
+                if let Err(chunk) = thread.try_send(chunk) {
                     self.chunks.insert(self.released, chunk);
                     return false;
                 }
@@ -237,48 +228,40 @@ impl IncomingSnapshot {
 
     /// Ends the thread's input. Returns whether no thread is left to wait for.
     fn close(&mut self) -> bool {
-        let Some(Worker::Thread { queue, thread }) = self.worker.as_deref_mut() else { return true };
-        *queue = None;
-        thread.as_ref().map_or(true, JoinHandle::is_finished)
+        let Some(Worker::Thread(Ok(thread))) = self.worker.as_deref_mut() else { return true };
+        thread.close()
     }
 
     /// Waits for the verified state, once. The caller must install it, and pass the bytes on to the storage.
     pub(crate) fn finish<M: StateMachine>(&mut self) -> Result<(Service<M>, Bytes), String> {
-        self.release_chunk();
-        let (service, staged) = self.join().expect("only `finish` and `drop` join")?;
+        let (service, staged) = self.join()?;
         let mut service: Service<M> = *service.downcast().expect("a replica has one type of state machine");
         service.on_disk().into_iter().for_each(|machine| machine.keep_files());
         Ok((service, staged.commit()))
     }
 
-    fn join(&mut self) -> Option<Outcome> {
-        let (queue, thread) = match self.worker.take()?.0 {
-            Worker::Thread { queue, thread } => (queue, thread),
-            Worker::Deferred { .. } if self.is_abandoned.load(Ordering::Relaxed) => return None,
+    fn join(&mut self) -> Outcome {
+        match self.worker.take().expect("a snapshot is finished once").0 {
+            Worker::Thread(Ok(thread)) => thread.join().unwrap_or_else(|panic| {
+                Err(format!("the state machine panicked: {}", panic_message(&*panic)))
+            }),
+            Worker::Thread(Err(error)) => Err(format!("cannot start a thread: {error}")),
             Worker::Deferred { bytes, restore } => {
-                let restore = restore.into_inner().ok()?;
-                return Some(catch_app_panic(|| restore(&mut iter::once(bytes))).unwrap_or_else(Err));
+                let restore = restore.into_inner().expect("it is never locked");
+                catch_app_panic(|| restore(&mut iter::once(bytes))).unwrap_or_else(Err)
             }
-        };
-        drop(queue);
-        Some(match thread.map(JoinHandle::join) {
-            Ok(Ok(outcome)) => outcome,
-            Ok(Err(panic)) => Err(format!("the state machine panicked: {}", panic_message(&*panic))),
-            Err(error) => Err(format!("cannot start a thread: {error}")),
-        })
+        }
     }
 }
 
 impl Drop for IncomingSnapshot {
     fn drop(&mut self) {
         self.is_abandoned.store(true, Ordering::Relaxed);
-        if self.may_block || self.close() {
-            self.join();
-        } else if let Some(AssertUnwindSafe(Worker::Thread { thread: Ok(thread), .. })) = self.worker.take()
+        if let Some(AssertUnwindSafe(Worker::Thread(Ok(thread)))) = self.worker.take()
             && let Ok(mut abandoned_threads) = self.abandoned_threads.0.lock()
         {
+            abandoned_threads.extend(thread.into_thread());
             abandoned_threads.retain(|thread| !thread.is_finished());
-            abandoned_threads.push(thread);
         }
     }
 }

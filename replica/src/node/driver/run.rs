@@ -112,7 +112,6 @@ fn run_loop(
     control: &mut dyn FnMut(&mut Driver) -> Option<Duration>,
 ) -> Result<(), Option<DriverError>> {
     let (driver, mut rung_at) = (host.driver(), None);
-    driver.replica.poll_background_threads();
     // A copy of the endpoint's descriptor, if the driver may run inline.
     let readiness = driver.local.as_ref().map(|_| driver.endpoint.fd().try_clone_to_owned());
     let readiness = readiness.transpose().map_err(io_error("dup"))?;

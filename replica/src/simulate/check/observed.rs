@@ -1,9 +1,11 @@
 //! The checker's model of each replica, built from its observed events and actions.
 
+use electrode::auth::Key;
 use electrode::internal::model::Kernel;
 use electrode::types::{OpNumber, View};
 
 use super::Committed;
+use crate::simulate::keys;
 use crate::wire::batch::{self, BatchEntry};
 
 /// One replica as seen from outside.
@@ -53,7 +55,10 @@ impl ObservedReplica {
             }
             if OpNumber(slot.last) >= op {
                 let index = (op.0 - slot.first) as usize;
-                return batch_ops(&slot.payload).nth(index).map(|entry| entry.value);
+                // The slot may be older than the kernel's keys (E2).
+                let newest = kernel.keys.iter().flatten().map(Key::id).max().unwrap_or(0);
+                let batch = kernel.plaintext(slot, keys::encrypting_up_to(newest))?;
+                return batch_ops(&batch).nth(index).map(|entry| entry.value);
             }
             at = OpNumber(slot.last);
         }

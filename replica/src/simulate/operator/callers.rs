@@ -128,8 +128,11 @@ impl RemoteClient {
     /// Does the work of the client's thread.
     pub(crate) fn step(&mut self, world: &mut World) {
         let now = ambient::now();
-        for (datagram, _) in util::lock(&self.socket.shared().inbox).drain(..) {
-            self.group.parse(&datagram).iter().for_each(|packet| _ = self.calls.on_packet(packet, now));
+        for (mut datagram, _) in util::lock(&self.socket.shared().inbox).drain(..) {
+            self.group
+                .parse(self.group.decrypt(&mut datagram))
+                .iter()
+                .for_each(|packet| _ = self.calls.on_packet(packet, now));
         }
         self.consumer.take().0.for_each(|request| self.calls.submit(request, now));
         self.calls.on_time(now);

@@ -8,7 +8,6 @@ use super::writes::FROM_COPY;
 use super::{Operator, SECOND_MS};
 use crate::client::membership::Membership;
 use crate::client::queue::Mode;
-use crate::client::session;
 use crate::config::Durability;
 use crate::machine::RequestKind;
 use crate::simulate::dns::Record;
@@ -23,8 +22,7 @@ impl Operator {
         self.run(SECOND_MS / 2)?;
         let Some(host) = self.with(Site::run_isolated_copies) else { return Ok(()) };
         self.run(SECOND_MS)?;
-        let config = self.with(|_, world| world.config_of(host));
-        let groups = [(); 2].map(|()| session::Group::new(&config));
+        let groups = self.with(|_, world| [(); 2].map(|()| world.client_group(&world.config_of(host))));
         let socket = || SimSocket::bind(&self.shared, host, 0);
         _ = Membership::with_socket(socket(), groups[0].clone()).list_within(Duration::from_millis(20));
         let mut client = RemoteClient::new(host, socket(), groups[1].clone());

@@ -8,11 +8,11 @@ use super::writes::{Write, Writes};
 use super::{Operator, SECOND_MS};
 use crate::ambient;
 use crate::client::Reason;
+use crate::client::WriteError;
 use crate::client::completions::{Completion, Outcome};
 use crate::client::locator::Locator;
 use crate::client::queue::Mode;
 use crate::client::worker::Worker;
-use crate::client::{WriteError, session};
 use crate::config::Durability;
 use crate::machine::RequestKind;
 use crate::simulate::dns::Record;
@@ -49,8 +49,8 @@ impl Operator {
             self.with(|site, world| (site.client.host, world.config.clone(), world.bugs));
         let (sockets, locator) =
             (SimSocket::bind(&self.shared, host, 0), Locator::new(&config, bugs, ambient::now()));
-        let worker =
-            Worker::new(session::Group::new(&config), sockets, locator).expect("a descriptor is free");
+        let group = self.with(|_, world| world.client_group(&config));
+        let worker = Worker::new(group, sockets, locator).expect("a descriptor is free");
         Client { host, worker }
     }
 

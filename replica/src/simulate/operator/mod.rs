@@ -62,7 +62,7 @@ use std::sync::{Arc, Mutex};
 use fastrand::Rng;
 
 use super::event_loop::{Simulator, run_until};
-use super::fault_profile::{FaultProfile, LinkModel, MS, Odds, Timeouts, US};
+use super::fault_profile::{FaultProfile, LinkModel, MS, Odds, Protection, Timeouts, US};
 use super::machine::Machine;
 use super::panics::{capture_panics, panic_message};
 use super::trace::Trace;
@@ -176,7 +176,7 @@ fn draw_profile(seed: u64, rng: &mut Rng, setting: &Setting) -> FaultProfile {
         } else {
             Durability::Disk
         }),
-        authenticated: rng.bool(),
+        protection: Protection::draw(rng),
         udp_only: rng.u8(..6) > 0,
         has_names: rng.bool(),
         has_operator: true,
@@ -208,7 +208,7 @@ pub fn run_seed(seed: u64, setting: &Setting) -> Outcome {
 pub fn run_schedule(seed: u64, schedule: u64, setting: &Setting) -> Outcome {
     let mut rng = Rng::with_seed(seed);
     let (mut profile, mut trace) = (draw_profile(seed, &mut rng, setting), Trace::new(setting.trace));
-    profile.leases = FaultProfile::draw_leases(&mut Rng::with_seed(!seed ^ schedule));
+    profile.leases = profile.draw_leases(&mut Rng::with_seed(!seed ^ schedule));
     trace.line(0, || format!("seed {seed}: {profile:?}"));
     let workload = Box::new(WritesWorkload { has_limit: profile.tests_applications });
     let timing = Rng::with_seed(rng.fork().get_seed() ^ schedule);

@@ -36,14 +36,14 @@ const HANDSHAKE_MS: u64 = 100;
 impl Operator {
     /// Opens a socket on a member's host, and reads that host's cluster.toml.
     pub(super) fn open_socket(&self, member: usize) -> (Arc<SimSocket>, session::Group) {
-        let (host, config) = self.with(|site, world| {
+        let (host, group) = self.with(|site, world| {
             let (host, mut config) = (site.seats[member].host, world.config_of(site.seats[member].host));
             for member in config.host_names.addresses.keys().copied().collect::<Vec<_>>() {
                 config.replicas[member] = world.config.replicas[member];
             }
-            (host, config)
+            (host, world.client_group(&config))
         });
-        (SimSocket::bind(&self.shared, host, 0), session::Group::new(&config))
+        (SimSocket::bind(&self.shared, host, 0), group)
     }
 
     fn connect(&self, member: usize, timeout_ms: u64) -> Membership {

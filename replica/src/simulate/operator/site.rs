@@ -14,7 +14,6 @@ use super::steering::SnapshotRequests;
 use super::typed_calls::TypedCaller;
 use super::writes::{FROM_COPY, NEW_FEATURE, Write, Writes};
 use super::{conflicts, disks, space};
-use crate::client::session;
 use crate::config::group::Group;
 use crate::core::status::RoleName;
 use crate::core::{Action, LogState, Voters};
@@ -149,6 +148,7 @@ impl Site {
         world.nodes.iter_mut().for_each(|machine| machine.config = Some(config.clone()));
         let client_host = world.add_host(0, ([10, 1, 0, 1], PORT).into());
         let outcomes = Outcomes::new(world.profile.client_sessions_max.is_some());
+        let group = world.client_group(&config);
         drop(world);
         Self {
             seats: (0..config.replicas.len()).map(Seat::on).collect(),
@@ -159,11 +159,7 @@ impl Site {
             callers: BTreeMap::new(),
             typed_callers: BTreeMap::new(),
             snapshot_requests: SnapshotRequests::default(),
-            client: RemoteClient::new(
-                client_host,
-                SimSocket::bind(shared, client_host, 0),
-                session::Group::new(&config),
-            ),
+            client: RemoteClient::new(client_host, SimSocket::bind(shared, client_host, 0), group),
             oracle: Oracle::default(),
             outcomes,
             expects_repairs: false,

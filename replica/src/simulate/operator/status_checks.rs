@@ -40,7 +40,8 @@ impl Operator {
             (site.seats[member].host, site.machine(world, member).addr, world.config.clone())
         });
         (0..config.replicas.len()).for_each(|id| config.set_listen_address(id as u8, address));
-        let candidates = Candidates::among(&config, |ip| ip == address.ip());
+        let open = |config: &_| Some(self.with(|_, world| world.client_group(config)));
+        let candidates = Candidates::among(&config, |ip| ip == address.ip(), open);
         let local = candidates.map(|candidates| candidates.confirm(SimSocket::bind(&self.shared, host, 0)));
         self.run(1)?;
         require(member, local == Some(vec![(member, address)]), "a command mistakes who runs on its host")

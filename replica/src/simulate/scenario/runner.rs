@@ -10,7 +10,7 @@ use crate::core::status::{RoleName, Status};
 use crate::simulate::bytecode::Programs;
 use crate::simulate::check::Checker;
 use crate::simulate::event_loop::{Simulator, run_until};
-use crate::simulate::fault_profile::{FaultProfile, MS, Odds, Timeouts, US};
+use crate::simulate::fault_profile::{FaultProfile, MS, Odds, Protection, Timeouts, US};
 use crate::simulate::machine::{Machine, Process, RestartMode, VolumeBackup};
 use crate::simulate::panics::capture_panics;
 use crate::simulate::scenario_state::{Application, PacketFilter, ScenarioState};
@@ -30,7 +30,7 @@ fn fault_free_profile(rng: &mut Rng, scenario: &Scenario) -> FaultProfile {
     let mut profile = FaultProfile::draw(rng, Some(scenario.replicas), Some(durability));
     profile.disable_faults();
     FaultProfile {
-        authenticated: scenario.keys,
+        protection: if scenario.keys { Protection::Authentication } else { Protection::None },
         times: TIMEOUTS,
         clients: 0,
         log_slots: scenario.slots,

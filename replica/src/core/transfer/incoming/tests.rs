@@ -60,13 +60,20 @@ fn start_as(is_concurrent: bool, op: OpNumber, total_bytes: usize) -> (IncomingS
     (restorer.start(op, total_bytes as u64, 8), restored)
 }
 
+/// Polls until the worker has taken the bytes before `received`.
+fn feed(incoming: &mut IncomingSnapshot, received: u64) {
+    while !incoming.feed(received) {
+        thread::yield_now();
+    }
+}
+
 #[test]
 fn receiver_waits_for_state_machine() {
     let bytes = snapshot(2 * QUEUED_BYTES);
     let ((mut incoming, restored), mut received) = (start(OP, bytes.len()), 0);
     for chunk in bytes.chunks(30_000) {
         incoming.write(received as u64, chunk);
-        incoming.feed((received + chunk.len()) as u64, true);
+        feed(&mut incoming, (received + chunk.len()) as u64);
         received += chunk.len();
         assert!(received - restored.load(Ordering::SeqCst) <= QUEUED_BYTES + 3 * CHUNK_BYTES);
     }
@@ -80,7 +87,7 @@ fn chunks_may_overlap_and_come_in_any_order() {
         for offset in (0..length).step_by(999).rev().chain([0]) {
             let received = if offset == 0 { length as u64 } else { 0 };
             incoming.write(offset as u64, &bytes[offset..length.min(offset + 1300)]);
-            incoming.feed(received, true);
+            feed(&mut incoming, received);
         }
         assert!(incoming.finish::<Counter>().unwrap().1 == bytes);
     }
@@ -92,7 +99,7 @@ fn corrupt_or_mislabelled_snapshot_is_refused() {
     let refusal = |op, bytes: &[u8]| {
         let (mut incoming, _) = start(op, bytes.len());
         incoming.write(0, bytes);
-        incoming.feed(bytes.len() as u64, true);
+        feed(&mut incoming, bytes.len() as u64);
         incoming.finish::<Counter>().map(drop).unwrap_err()
     };
     for (at, reason) in [
@@ -116,7 +123,7 @@ fn abandoned_snapshot_frees_state_machine() {
     for received in [0, 2 * CHUNK_BYTES, bytes.len()] {
         let (mut incoming, restored) = start(OP, bytes.len());
         incoming.write(0, &bytes[..received]);
-        incoming.feed(received as u64, true);
+        feed(&mut incoming, received as u64);
         drop(incoming);
         assert_eq!(Arc::strong_count(&restored), 1);
     }
@@ -132,7 +139,7 @@ fn non_concurrent_restore_waits_for_verified_install() {
     {
         let (mut incoming, restored) = start_as(false, OP, bytes.len());
         incoming.write(0, bytes);
-        incoming.feed(bytes.len() as u64, true);
+        feed(&mut incoming, bytes.len() as u64);
         assert_eq!(restored.load(Ordering::SeqCst), 0);
         let installed =
             is_finished.then_some(incoming).and_then(|mut incoming| incoming.finish::<Counter>().ok());
