@@ -168,9 +168,10 @@ impl PartialEq for Key {
     }
 }
 
+/// Covers only what the kernel programs hold, so that a simulation can compare their memory with the model's.
 impl Hash for Key {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        (self.id, *self.secret).hash(hasher);
+        (self.id, *self.tag_secret).hash(hasher);
     }
 }
 

@@ -8,6 +8,7 @@ use electrode::internal::words::GateWord;
 
 use super::bytecode::Programs;
 use super::check::{Ack, Violation};
+use super::coverage::Case;
 use super::fault_profile::{MS, US};
 use super::frame::Frame;
 use super::keys::Rotation;
@@ -196,6 +197,7 @@ impl World {
             && !self.profile.has_operator
         {
             let checked = self.checker.check_ack(node, ack, &machine.kernel);
+            self.checker.coverage[Case::EncryptedKernelAck] += u64::from(self.profile.encrypts());
             self.report(checked);
         }
         self.on_gate_change(node);

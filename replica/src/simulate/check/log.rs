@@ -3,7 +3,6 @@
 //! The gate is the shared word through which user space enables (opens) and freezes the kernel programs. Each
 //! opening starts an epoch.
 
-use electrode::auth::Key;
 use electrode::internal::model::Kernel;
 use electrode::internal::simulation::Opening;
 use electrode::types::{OpNumber, View};
@@ -198,8 +197,6 @@ impl Checker {
         replica.acked = replica.acked.max((view, op));
         if op.0 > replica.log.len() as u64 {
             replica.acked_by_kernel = replica.acked_by_kernel.max(op);
-            self.coverage[Case::EncryptedKernelAck] +=
-                u64::from(kernel.keys.iter().flatten().any(Key::encrypts));
         }
         Ok(())
     }
