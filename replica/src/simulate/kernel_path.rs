@@ -94,13 +94,18 @@ impl SimKernel {
             return;
         }
         effect(&self.shared, self.node, "a busy log");
+        self.wait_for_grace_period();
+        self.atomic(|kernel| kernel.control.gate &= !(1 << BUSY_SHIFT));
+    }
+
+    /// Lets the running programs finish.
+    fn wait_for_grace_period(&self) {
         let mut world = lock(&self.shared);
         let later = world.now + 20 * US;
         world.set_now(later);
         for cpu in 0..world.nodes[self.node].cpus.len() {
             world.finish_cpu(self.node, cpu);
         }
-        world.nodes[self.node].kernel.control.gate &= !(1 << BUSY_SHIFT);
     }
 
     fn write_config(&self, view: View, leader: ReplicaId) {
@@ -306,6 +311,7 @@ impl FastPath for SimKernel {
 
     fn set_keys(&mut self, keys: &Keys) -> Result<()> {
         let slots = keys.slots();
+        let is_changed = self.atomic(|kernel| kernel.keys != slots);
         self.step("invalidating keys", |kernel| {
             for (slot, new) in kernel.keys.iter_mut().zip(&slots) {
                 if slot != new {
@@ -313,6 +319,10 @@ impl FastPath for SimKernel {
                 }
             }
         });
+        if self.stepped && is_changed {
+            // A running program may still log a Prepare that it has verified with an old key (E2).
+            self.wait_for_grace_period();
+        }
         self.step("publishing keys", |kernel| kernel.keys = slots);
         Ok(())
     }
