@@ -44,7 +44,6 @@ pub(super) struct Receiver {
     /// Whether it stays frozen after this poll, because the leader is sending Prepares that the kernel cannot authenticate (E4).
     /// Reopening it after each would use up the epochs, and their wrap waits for a grace period.
     keeps_log: bool,
-    tails_sent: u64,
 }
 
 impl Receiver {

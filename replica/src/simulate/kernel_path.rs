@@ -31,13 +31,13 @@ use crate::core::plant::PlantedBug;
 pub(super) const TEMPLATE_ADDRESS: SocketAddr =
     SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::new(239, 192, 69, 67), 7000));
 
-/// Reads the pinned log of a dead process: the ops of `view` after `from`. Returns `None` if there is a gap.
-/// This mirrors the library's reader.
+/// Reads the pinned log of a dead process: the ops of `view` after `from`. Returns `None` if there is a gap,
+/// or an entry that the pinned keys do not decrypt. This mirrors the library's reader.
 pub(super) fn read_pinned_log(kernel: &Kernel, from: OpNumber, view: View) -> Option<Vec<LogEntry>> {
     let gate = kernel.gate();
     let (mut entries, mut at) = (Vec::new(), from);
     while at < gate.op {
-        let Slot { epoch, view: slot_view, first, last, payload, .. } = kernel.slot(at.next());
+        let slot @ Slot { epoch, view: slot_view, first, last, .. } = kernel.slot(at.next());
         if at == from && View(*slot_view) != view {
             break;
         }
@@ -45,7 +45,8 @@ pub(super) fn read_pinned_log(kernel: &Kernel, from: OpNumber, view: View) -> Op
             return None;
         }
         let (first, last) = (OpNumber(*first), OpNumber(*last));
-        entries.push(LogEntry { view, first, last, payload: payload.clone().into() });
+        let payload = kernel.plaintext(slot, kernel.keys.iter().flatten().cloned())?.into();
+        entries.push(LogEntry { view, first, last, payload });
         at = last;
     }
     Some(entries)
@@ -93,13 +94,18 @@ impl SimKernel {
             return;
         }
         effect(&self.shared, self.node, "a busy log");
+        self.wait_for_grace_period();
+        self.atomic(|kernel| kernel.control.gate &= !(1 << BUSY_SHIFT));
+    }
+
+    /// Lets the running programs finish.
+    fn wait_for_grace_period(&self) {
         let mut world = lock(&self.shared);
         let later = world.now + 20 * US;
         world.set_now(later);
         for cpu in 0..world.nodes[self.node].cpus.len() {
             world.finish_cpu(self.node, cpu);
         }
-        world.nodes[self.node].kernel.control.gate &= !(1 << BUSY_SHIFT);
     }
 
     fn write_config(&self, view: View, leader: ReplicaId) {
@@ -309,6 +315,7 @@ impl FastPath for SimKernel {
 
     fn set_keys(&mut self, keys: &Keys) -> Result<()> {
         let slots = keys.slots();
+        let is_changed = self.atomic(|kernel| kernel.keys != slots);
         self.step("invalidating keys", |kernel| {
             for (slot, new) in kernel.keys.iter_mut().zip(&slots) {
                 if slot != new {
@@ -316,6 +323,10 @@ impl FastPath for SimKernel {
                 }
             }
         });
+        if self.stepped && is_changed {
+            // A running program may still log a Prepare that it has verified with an old key (E2).
+            self.wait_for_grace_period();
+        }
         self.step("publishing keys", |kernel| kernel.keys = slots);
         Ok(())
     }

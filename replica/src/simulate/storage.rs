@@ -142,8 +142,6 @@ pub(super) struct WatchedStorage {
     pub shared: Shared,
     pub node: usize,
     pub inner: Box<dyn Storage>,
-    /// Whether incoming snapshots go to a file as they arrive. A restore thread must not write files, because no seed controls it.
-    pub stages_snapshots: bool,
     /// The save that is running, and when it ends.
     pub save: Option<(Save, u64)>,
 }
@@ -252,7 +250,7 @@ impl Storage for WatchedStorage {
     }
 
     fn snapshot_staging(&self) -> Staging {
-        if self.stages_snapshots { self.inner.snapshot_staging() } else { Staging::default() }
+        self.inner.snapshot_staging()
     }
 
     fn end(&mut self) {

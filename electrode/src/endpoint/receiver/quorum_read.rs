@@ -43,12 +43,6 @@ impl Endpoint {
         Ok(self.tail())
     }
 
-    /// Returns how many requests for its last op this process, and not its kernel, has responded to.
-    #[doc(hidden)]
-    pub fn tails_sent(&self) -> u64 {
-        self.receiver.tails_sent
-    }
-
     /// Returns the last op in the log, including the kernel's part.
     fn tail(&self) -> OpNumber {
         self.receiver.follower.last_op.max(match self.gate.state() {
@@ -77,7 +71,6 @@ impl Endpoint {
             if header.wants_socket_reply() {
                 self.on_socket_request(header);
             }
-            self.receiver.tails_sent += 1;
             let tail = wire::tail(header, me, incarnation, self.tail());
             self.queue_unicast(&[(tail, &[])], ReplicaSet::EMPTY.with(sender), false);
         } else if header.first.get() == u64::from(incarnation) && header.targets.get() == 1 << me.0 {

@@ -397,11 +397,6 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Returns the number of linearizable reads so far, as a leader or a follower.
-    pub(crate) fn reads_accepted(&self) -> u64 {
-        self.ctx.counters.reads + self.ctx.counters.quorum_reads
-    }
-
     /// Returns whether reads are waiting at this leader.
     pub fn has_reads(&self) -> bool {
         self.reads.leader.count() > 0
