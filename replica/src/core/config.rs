@@ -104,7 +104,8 @@ pub struct ReplicaConfig {
     pub durable: bool,
     /// In `disk` mode, the payload bytes in the stored log that trigger a snapshot.
     pub snapshot_bytes: u64,
-    /// A leader orders no further ops while this much of its log waits for its disk (L21).
+    /// A leader orders no further ops while this much of its log waits for its disk (L21). The default fits the space that
+    /// the log has allocated in advance (D28).
     pub unsynced_bytes_max: usize,
     /// Bugs that tests enable on purpose, to check that they are detected. Empty in production.
     pub plants: PlantedBugs,
@@ -213,7 +214,7 @@ impl ReplicaConfig {
             save_again_ns: 50 * MS,
             durable: false,
             snapshot_bytes: 64 << 20,
-            unsynced_bytes_max: 64 << 20,
+            unsynced_bytes_max: 16 << 20,
             plants: PlantedBugs::NONE,
         }
     }

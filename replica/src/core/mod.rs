@@ -160,6 +160,11 @@ impl<M: StateMachine> Replica<M> {
         })
     }
 
+    #[cfg(feature = "simulation")]
+    pub(crate) fn has_actions(&self) -> bool {
+        !self.ctx.output.is_empty()
+    }
+
     /// If the next actions are replies to one address, passes them to `send`. That costs less than [`Self::next_action`] for each.
     #[inline]
     pub(crate) fn next_replies<R>(

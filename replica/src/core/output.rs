@@ -23,6 +23,11 @@ pub(crate) struct Output {
 }
 
 impl Output {
+    #[cfg(feature = "simulation")]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
     pub(crate) fn push(&mut self, action: Action) {
         self.items.push_back(Item::Action(action));
     }

@@ -554,8 +554,12 @@ impl<M: StateMachine> Replica<M> {
         };
         let waiting =
             peers.matching(|peer| ctx.is_within(peer.activity.waiting_at, window)).with(ctx.config.me);
+        // A next leader that has been heard, but no longer announces the view, is saving it or its log.
+        let leader = &peers[state.leader()].activity;
+        let is_leader_syncing =
+            leader.waiting_at.min(leader.syncing_at) != NEVER && !waiting.contains(state.leader());
         let may_start = (election.is_decided() && !state.is_own_view())
-            || peers[state.leader()].is_syncing(ctx) && election.awaits_leader_sync(ctx);
+            || is_leader_syncing && election.awaits_leader_sync(ctx);
         if !may_start && state.voters().is_quorum(waiting) && state.voters().has(ctx.config.me) {
             return self.start_view_change(self.state.next_view());
         }

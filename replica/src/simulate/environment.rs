@@ -235,6 +235,9 @@ impl Environment for SimEnvironment {
         (config.hello_ns, config.hello_max_ns, config.resend_max_ns) = (5 * MS, 40 * MS, 40 * MS);
         (config.formation_timeout_ns, config.lost_after_ns, config.step_down_ns) =
             (100 * MS, 2000 * MS, 600 * MS);
+        if world.seed % 5 == 4 {
+            config.unsynced_bytes_max = 2000;
+        }
         config.jumbo_bytes_max = profile.slot_bytes(self.node, world.nodes[self.node].starts);
         (config.pipeline_batches, config.repair_ops) = (profile.pipeline_batches, profile.repair_ops);
         config.client_sessions_max = super::workload::CLIENT_SESSIONS_MAX;

@@ -298,9 +298,10 @@ impl Machine {
         }
     }
 
+    /// Returns the replica of a running process, unless its state is ahead of a save.
     pub(super) fn replica(&self) -> Option<&Replica> {
         let Process::Asleep(driver) = &self.process else { return None };
-        Some(driver.replica())
+        (!driver.is_saving()).then(|| driver.replica())
     }
 
     pub(super) fn is_dead(&self) -> bool {

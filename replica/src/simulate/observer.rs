@@ -12,7 +12,7 @@ use crate::core::{Action, GateRole, ReplicaEvent, Warning};
 use crate::node::driver::Observer;
 use crate::simulate::coverage::Case;
 use crate::storage::Opened;
-use crate::wire::peer::PeerMessage;
+use crate::wire::peer::{PeerMessage, Vote};
 
 /// Reports a replica's events and actions to the checker.
 pub(super) struct CheckerObserver {
@@ -58,6 +58,17 @@ impl Observer for CheckerObserver {
         if let Action::OpenGate { role: GateRole::Lead, view, .. } = action {
             let lease_check = check_no_older_lease(&world, node, *view);
             world.report(lease_check);
+        }
+        // A leader may commit and start a save in one step, whose end then checks no commit.
+        match action {
+            Action::OpenGate { commit, .. }
+            | Action::Send {
+                message:
+                    PeerMessage::DoViewChange { vote: Vote { commit, .. }, .. }
+                    | PeerMessage::DoViewChangeAmong { vote: Vote { commit, .. }, .. },
+                ..
+            } if world.checker.has_led(node) => world.check_commit(node, *commit),
+            _ => {}
         }
         // `Report` reports an event to the operator.
         world.nodes[node].awaits_operator |=

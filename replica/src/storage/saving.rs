@@ -1,18 +1,15 @@
 //! Runs a save on a thread of its own. Saves are rare, and must delay neither the driver nor the log's writer.
 
-use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread::{self, JoinHandle};
 
 use super::StorageError;
 
-/// The save that is running, if any, and its result of type `T`.
-pub(super) struct Saving<T>(Option<(Receiver<Result<T, StorageError>>, Option<JoinHandle<()>>)>);
+type Outcome<T> = thread::Result<Result<T, StorageError>>;
 
-fn thread_error(source: io::Error) -> StorageError {
-    StorageError::io("running the thread", "save".into())(source)
-}
+/// The save that is running, if any, and its result of type `T`.
+pub(super) struct Saving<T>(Option<(Receiver<Outcome<T>>, Option<JoinHandle<()>>)>);
 
 impl<T: Send + 'static> Saving<T> {
     pub(super) const NONE: Self = Self(None);
@@ -27,22 +24,23 @@ impl<T: Send + 'static> Saving<T> {
         let (sender, result) = channel();
         let on_failure = sender.clone();
         let run = move || {
-            let saved = catch_unwind(AssertUnwindSafe(save));
-            _ = sender.send(saved.unwrap_or_else(|_| Err(thread_error(io::Error::other("it panicked")))));
+            _ = sender.send(catch_unwind(AssertUnwindSafe(save)));
             wake();
         };
         let thread = thread::Builder::new().name("save".into()).spawn(run);
-        self.0 = Some((result, thread.map_err(|error| on_failure.send(Err(thread_error(error)))).ok()));
+        let thread = thread.map_err(StorageError::io("starting a thread for", "a save".into()));
+        self.0 = Some((result, thread.map_err(|error| on_failure.send(Ok(Err(error)))).ok()));
     }
 
     pub(super) fn is_running(&self) -> bool {
         self.0.is_some()
     }
 
+    /// Returns the result once there is one, and resumes a panic.
     pub(super) fn take(&mut self) -> Option<Result<T, StorageError>> {
         let result = self.0.as_ref()?.0.try_recv().ok()?;
         self.join();
-        Some(result)
+        Some(result.unwrap_or_else(|panic| resume_unwind(panic)))
     }
 
     /// Waits for the thread, which keeps the directory locked.

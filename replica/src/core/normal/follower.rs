@@ -135,7 +135,7 @@ impl<M: StateMachine> Replica<M> {
         if self.state.is_follower() {
             self.on_commit(view, commit);
         }
-        if self.state.is_follower() && self.unsynced.is_full(&self.ctx) {
+        if self.state.is_follower() && self.unsynced.overwhelms_follower(&self.ctx) {
             // The leader has exceeded its window. Joining the view again waits for the disk.
             self.freeze_for(Intent::StopFollowing);
         }

@@ -35,7 +35,7 @@ pub(crate) struct Leader {
     pub(super) quorum_op: OpNumber,
     /// When a voter was last seen catching up, or waiting for its disk. The leader does not count as stalled meanwhile, because its
     /// quorum may depend on that voter.
-    catching_up_at: u64,
+    pub(super) catching_up_at: u64,
     check_quorum: CheckQuorum,
     /// When to announce a commit that no Prepare has carried.
     notice_at: u64,
@@ -279,9 +279,6 @@ impl<M: StateMachine> Replica<M> {
     /// preferably after every poll, because acks open the peer's congestion window.
     pub fn on_acked(&mut self, peer: ReplicaId, op: OpNumber) {
         let (now, last_op) = (self.ctx.now, self.state.last_op());
-        if self.ctx.config.durable && peer != self.ctx.config.me && self.state.voters().has(peer) {
-            self.leader.sync_race.on_acked(now, peer, op);
-        }
         if self.state.is_leader()
             && self.peers.on_acked(now, peer, op.min(last_op), last_op)
             && !self.peers[peer].activity.progress.was_sent(last_op)
@@ -431,7 +428,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Whether this leader's sync would complete the next commit.
-    fn waits_for_own_disk(&self) -> bool {
+    pub(super) fn waits_for_own_disk(&self) -> bool {
         let (state, commit) = (&self.state, self.state.commit());
         let holders = self.peers.others().iter().filter(|member| self.peers.acked(*member) > commit);
         state.stored_op() <= commit

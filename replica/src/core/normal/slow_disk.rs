@@ -3,7 +3,7 @@
 //! While every member syncs the same batches before it acknowledges them, the members' loads are
 //! comparable. The leader times one batch after another: until it has a quorum, and until its own sync ends.
 
-use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
+use electrode::types::OpNumber;
 
 use crate::core::plant::PlantedBug;
 use crate::core::{Context, Replica, ViewChangeReason};
@@ -25,8 +25,6 @@ struct Sample {
     op: OpNumber,
     sent_at: u64,
     quorum_at: Option<u64>,
-    /// The voters that had acknowledged the batch by then.
-    voters: ReplicaSet,
 }
 
 impl Sample {
@@ -48,15 +46,7 @@ pub(super) struct SyncRace {
 
 impl SyncRace {
     pub(crate) fn on_sent(&mut self, now: u64, op: OpNumber) {
-        self.sample.get_or_insert(Sample { op, sent_at: now, quorum_at: None, voters: ReplicaSet::EMPTY });
-    }
-
-    pub(crate) fn on_acked(&mut self, now: u64, voter: ReplicaId, op: OpNumber) {
-        let is_in_time =
-            |sample: &&mut Sample| op >= sample.op && sample.quorum_at.is_none_or(|at| now <= at);
-        if let Some(sample) = self.sample.as_mut().filter(is_in_time) {
-            sample.voters = sample.voters.with(voter);
-        }
+        self.sample.get_or_insert(Sample { op, sent_at: now, quorum_at: None });
     }
 
     pub(crate) fn on_quorum(&mut self, now: u64, op: OpNumber) {
@@ -81,26 +71,34 @@ impl<M: StateMachine> Replica<M> {
         self.slow_disk_handovers
     }
 
-    /// Hands over to a faster voter if this leader's current sync is slow, and its syncs have been so for long enough.
-    /// Returns whether it did.
+    /// Returns whether this leader's current sync is slow, and its syncs have been so for long enough.
+    fn has_slow_disk(&self) -> bool {
+        let Self { ctx, state, leader, unsynced, .. } = self;
+        let patience_ns = PATIENCE_SECONDS * ctx.config.second_ns();
+        let slow_ns = |factor| leader.sync_race.sample.as_ref()?.slow_ns(ctx, factor);
+        let is_slow = slow_ns(SLOW_FACTOR).is_some_and(|ns| {
+            leader.sync_race.lost_ns + ns >= patience_ns << self.slow_disk_handovers.min(DOUBLINGS_MAX)
+        });
+        // A voter may have been away when the sync began. If it is still catching up, it may depend on this leader.
+        let is_hung = slow_ns(HUNG_FACTOR) >= Some(ctx.config.step_down_ns)
+            || unsynced.waited_ns(ctx.now) >= patience_ns
+                && ctx.now >= leader.catching_up_at + ctx.config.step_down_ns;
+        is_slow
+            || is_hung
+                && (state.commit() < leader.quorum_op || unsynced.is_full(ctx) || self.waits_for_own_disk())
+    }
+
+    /// Hands over if this leader's disk is slow, and a quorum does better. Returns whether it did.
     pub(super) fn leave_slow_disk(&mut self) -> bool {
-        let Self { ctx, state, peers, leader, .. } = &*self;
-        let Some(sample) = &leader.sync_race.sample else { return false };
-        let patience_ns =
-            (PATIENCE_SECONDS * ctx.config.second_ns()) << self.slow_disk_handovers.min(DOUBLINGS_MAX);
-        let is_slow =
-            sample.slow_ns(ctx, SLOW_FACTOR).is_some_and(|ns| leader.sync_race.lost_ns + ns >= patience_ns);
-        let is_hung = (state.commit() < leader.quorum_op || self.unsynced.is_full(ctx))
-            && sample.slow_ns(ctx, HUNG_FACTOR) >= Some(ctx.config.step_down_ns);
-        if !is_slow && !is_hung {
+        if !self.has_slow_disk() {
             return false;
         }
-        // Their disks may have slowed down since, and an election would then only interrupt the reads.
-        let healthy = peers.matching(|peer| !peer.is_syncing(ctx)).intersection(peers.responsive(ctx));
+        // The others' disks may have slowed down since, and an election would then only interrupt the reads.
+        let (Self { ctx, state, peers, .. }, healthy) = (&*self, self.healthy_members());
         let others = if state.syncs_each_write() { healthy.without(ctx.config.me) } else { healthy };
-        let faster =
-            sample.voters.intersection(healthy).iter().filter(|voter| !peers[*voter].is_backlogged(ctx));
-        let successor = faster.filter_map(|voter| Some((self.successor_view(Some(voter))?, voter))).min();
+        let successor = (healthy.iter().filter(|voter| !peers[*voter].is_backlogged(ctx)))
+            .filter_map(|voter| Some((self.successor_view(Some(voter))?, voter)))
+            .max_by_key(|(view, voter)| (peers.acked(*voter), std::cmp::Reverse(*view)));
         let Some((view, voter)) = successor.filter(|_| state.voters().is_quorum(others)) else {
             return false;
         };

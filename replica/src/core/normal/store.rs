@@ -40,7 +40,9 @@ impl<M: StateMachine> Replica<M> {
         let entry = state.log().get(state.last_op()).expect("a batch was just appended").clone();
         trigger.bytes += entry.payload.len() as u64;
         self.space.on_logged(entry.payload.len());
-        self.unsynced.push(ctx.now, &entry);
+        if state.syncs_each_write() {
+            self.unsynced.push(ctx.now, &entry);
+        }
         ctx.push(Action::LogAppend(entry));
     }
 

@@ -1,4 +1,4 @@
-//! Bounds the batches that wait for a member's disk (L21), and tells its peers when it waits for that disk (D33).
+//! Bounds the batches that wait for a member's sync in `disk` mode (L21), and tells its peers when it waits for that disk (D33).
 //!
 //! A leader commits without its own sync, so nothing else keeps its log from outgrowing a disk that hangs. A follower is
 //! normally bounded by the leader's window, because it acknowledges only what it has synced.
@@ -15,6 +15,8 @@ use crate::wire::peer::PeerMessage;
 
 /// The approximate memory that a queued batch takes beside its payload.
 const BATCH_OVERHEAD_BYTES: usize = 256;
+/// A follower tolerates this many times as much as a leader, because it has to leave the view at its limit.
+const FOLLOWER_FACTOR: usize = 4;
 
 #[derive(Debug, Default)]
 pub(crate) struct Unsynced {
@@ -39,6 +41,15 @@ impl Unsynced {
 
     pub(crate) fn is_full(&self, ctx: &Context) -> bool {
         self.bytes >= ctx.config.unsynced_bytes_max && !ctx.planted(PlantedBug::UnsyncedLogUnbounded)
+    }
+
+    pub(super) fn overwhelms_follower(&self, ctx: &Context) -> bool {
+        self.bytes >= FOLLOWER_FACTOR * ctx.config.unsynced_bytes_max
+    }
+
+    /// Returns how long the oldest batch has waited.
+    pub(super) fn waited_ns(&self, now: u64) -> u64 {
+        self.batches.front().map_or(0, |(_, arrived_at, _)| now - arrived_at)
     }
 
     /// Returns when a follower next tells its leader that it waits for its disk.
@@ -66,11 +77,20 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    /// Returns this leader, and the members that respond to it without waiting for their disks.
+    pub(super) fn healthy_members(&self) -> ReplicaSet {
+        self.peers.matching(|peer| !peer.is_syncing(&self.ctx)).intersection(self.peers.responsive(&self.ctx))
+    }
+
     pub(in crate::core) fn on_peer_syncing(&mut self, from: ReplicaId) {
+        self.peers.mark_reachable(&mut self.ctx, from);
         let activity = &mut self.peers[from].activity;
         // Until its save ends, the peer could not follow to another view.
         (activity.syncing_at, activity.waiting_at) = (self.ctx.now, NEVER);
-        if self.state.is_leader() && !self.leader.misses_voters {
+        if self.state.is_leader()
+            && !self.leader.misses_voters
+            && !self.state.voters().is_quorum(self.healthy_members())
+        {
             self.on_catching_up(from);
         }
     }

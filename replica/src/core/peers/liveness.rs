@@ -44,7 +44,7 @@ impl Peers {
         }
     }
 
-    pub(super) fn mark_reachable(&mut self, ctx: &mut Context, member: ReplicaId) {
+    pub(crate) fn mark_reachable(&mut self, ctx: &mut Context, member: ReplicaId) {
         if self.contains(member)
             && std::mem::replace(&mut self[member].liveness, Liveness::new(ctx.now)).is_unreachable
         {

@@ -61,7 +61,7 @@ fn unsynced_log_of_the_leader_is_bounded() {
 #[test]
 fn follower_leaves_a_leader_that_outruns_its_disk() {
     let mut follower =
-        following_with(ReplicaConfig { durable: true, unsynced_bytes_max: 10_000, ..config(1, 3) });
+        following_with(ReplicaConfig { durable: true, unsynced_bytes_max: 2500, ..config(1, 3) });
     let batch = payload(&[(1, 1, &set("v"))]);
     let stops_at = (1..100).find(|at| {
         follower.on_logged(0, View(0), op(*at), op(*at), op(0), &batch);
@@ -112,6 +112,20 @@ fn leader_with_a_hung_disk_hands_over_only_to_a_quorum_that_does_better() {
         });
         assert_eq!(left_at, expected, "{synced:?}, {hang_later}, {misses_voters}");
     }
+}
+
+/// The returning follower cannot acknowledge, because the leader cannot store its identity.
+#[test]
+fn leader_with_a_hung_disk_hands_over_when_a_follower_returns() {
+    let mut leader = leader(PlantedBugs::NONE);
+    prepare_write(&mut leader, 1);
+    leader.on_acks(MS, ids(&[1]), |_| op(1));
+    let left_at = leaves_at(leader, |leader, now| {
+        for follower in 1..=if now < 10_000 * MS { 1 } else { 2 } {
+            deliver(leader, now, follower, identity_message(leader, follower, View(0)));
+        }
+    });
+    assert_eq!(left_at, Some(10_000));
 }
 
 #[test]

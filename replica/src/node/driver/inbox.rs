@@ -89,14 +89,17 @@ impl Inbox {
         }
     }
 
-    /// Queues the event if it is a status request, and discards it otherwise.
-    pub(super) fn keep_status_request(&mut self, event: &Event<'_>) {
-        if let Event::Message { from, payload, .. } = *event
-            && let Ok(Packet::StatusRequest { nonce, bytes }) = Packet::parse(payload)
-            && self.status_requests.len() < PENDING_REQUESTS_MAX
-            && from.port() != 0
-        {
-            self.status_requests.push_back(StatusRequest { from, nonce, bytes_max: bytes });
+    /// Discards the event, unless it is a status request. A member's message still shows that the member is alive.
+    pub(super) fn discard(&mut self, replica: &mut Replica<impl StateMachine>, now: u64, event: &Event<'_>) {
+        let Event::Message { from, sender, incarnation, fresh, payload } = *event else { return };
+        match (Packet::parse(payload), sender) {
+            (Ok(Packet::StatusRequest { nonce, bytes }), _)
+                if self.status_requests.len() < PENDING_REQUESTS_MAX && from.port() != 0 =>
+            {
+                self.status_requests.push_back(StatusRequest { from, nonce, bytes_max: bytes });
+            }
+            (Ok(Packet::Peer(_)), Some(sender)) if fresh => replica.on_member_heard(now, sender, incarnation),
+            _ => {}
         }
     }
 

@@ -142,13 +142,14 @@ impl Persistence {
         sync: bool,
     ) -> Result<(), StorageError> {
         // A start would discard the record of a timeline that is not stored yet, whereas it converts the parent's (D13).
+        // Nor may a record describe a view whose save is still running.
         let (timeline, (current_timeline, history), saved) =
             (self.stored_timeline, replica.history(), &mut self.history);
-        if timeline != current_timeline && !sync {
+        if (timeline != current_timeline || self.saves.is_blocked()) && !sync {
             return Ok(());
         }
         let mut state = replica.state_record();
-        if sync || self.saves.is_blocked() {
+        if sync {
             // The snapshot that has replaced a differing state may not be stored yet (H3).
             state.differs_at = state.differs_at.or(saved.state.differs_at);
         }

@@ -139,6 +139,8 @@ impl Driver {
         }
         self.poll_storage(now)?;
         self.execute_actions()?;
+        // This may be the reason for the save.
+        self.replica.take_failure().into_iter().for_each(|failure| self.events.warn(&failure));
         let (saves, config) = (&mut self.persistence.saves, self.replica.config());
         let Some(since) = saves.blocked_since else { return Ok(()) };
         let is_long = now >= since + config.leader_timeout_ns;
@@ -151,8 +153,9 @@ impl Driver {
         if is_long {
             // Only messages arrive while the gate is frozen. Their senders repeat them, so they need not be kept any longer.
             if self.endpoint.gate().state() == GateState::Frozen {
-                self.endpoint
-                    .elec_poll_message(POLL_BUDGET, &mut |event| self.inbox.keep_status_request(&event))?;
+                self.endpoint.elec_poll_message(POLL_BUDGET, &mut |event| {
+                    self.inbox.discard(&mut self.replica, now, &event)
+                })?;
             }
             self.serve_status_requests()?;
             self.serve_monitor()?;

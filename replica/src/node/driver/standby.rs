@@ -118,8 +118,10 @@ fn drive_during_job(
             Ok(Ok(Some(timeout))) => timeout,
             outcome => return slot.driver.take().zip(Some(outcome.map(|result| result.map(drop)))),
         };
+        // During a save, packets stay in the socket and keep it readable.
+        let reads_socket = driver.all_actions_executed();
         drop(slot);
-        sleep(readiness, timeout).ok()?;
+        if reads_socket { sleep(readiness, timeout).ok()? } else { std::thread::sleep(timeout) }
     }
     None
 }

@@ -296,6 +296,9 @@ impl Site {
         let Machine { process: Process::Asleep(driver), volume, .. } = &mut world.nodes[seat.host] else {
             return Ok(());
         };
+        if driver.is_saving() {
+            return Ok(());
+        }
         let (replica, log) = (driver.replica(), driver.replica().log_report());
         seat.last_log = Some(log);
         // C11: a log holds the ops that its replica acknowledged, unless the replica knows that it is incomplete.
@@ -309,7 +312,7 @@ impl Site {
                 format!("acknowledged op {}, but has {log:?}", volume.acked.op),
             ));
         }
-        if replica.is_normal() || replica.role() == RoleName::ViewChange {
+        if (replica.is_normal() || replica.role() == RoleName::ViewChange) && !replica.has_actions() {
             (volume.has_voted, volume.has_promised, seat.voters) = (true, true, Some(replica.voters()));
         }
         seat.error.take_if(|_| replica.has_quorum());
@@ -347,6 +350,7 @@ impl Site {
             return Ok(());
         }
         self.serving_leaders.push(member);
+        let is_disk = world.profile.durability == crate::config::Durability::Disk;
         let machine = &mut world.nodes[self.seats[member].host];
         // The reply to an ordered write has no view, and one with a stamp has none either.
         let view = match crate::wire::stamp::is_first(reply.view.0) {
@@ -354,7 +358,9 @@ impl Site {
             false => Some(reply.view),
         };
         if let Some(view) = view.filter(|_| !is_typed) {
-            machine.volume.acked = Position { view, op: OpNumber(op) }.max(machine.volume.acked);
+            // With `disk`, the followers' syncs may have committed the op (L21).
+            let stored = if is_disk { machine.volume.confirmed.durable.0 } else { op };
+            machine.volume.acked = Position { view, op: OpNumber(op.min(stored)) }.max(machine.volume.acked);
         }
         machine.replica().map_or(Ok(()), |replica| {
             self.oracle.check_leader(member, write & !NEW_FEATURE, Writes::applied_by(replica))
@@ -437,7 +443,8 @@ impl Site {
         let seat = &mut self.seats[member];
         let machine = &mut world.nodes[seat.host];
         let runs = machine.replica().is_some() && machine.paused_until <= world.now;
-        let Some(stepper) = machine.stepper.as_ref().filter(|_| runs) else { return };
+        let is_quick = machine.disk.delay_ns.1 == 0 && machine.disk.stalled_until <= world.now;
+        let Some(stepper) = machine.stepper.as_ref().filter(|_| runs && is_quick) else { return };
         stepper.write();
         stepper.sync_background();
         let synced = std::mem::replace(&mut seat.applied_at_sync, seat.applied.clone());

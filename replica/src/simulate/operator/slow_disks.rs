@@ -31,7 +31,7 @@ impl Operator {
         let has_stayed = self.ask(leader, Replica::slow_disk_handovers) <= handovers;
         Self::require(leader, has_stayed, "hands over although all disks are slow")?;
         if durability == Durability::Disk {
-            self.check_leader_stays(leader, &voters)?;
+            self.check_leader_stays(leader, &voters, is_on_disk)?;
         }
         self.set_disks(followers, SlowDisk::default());
         self.set_disks(&[leader], steady(SLOW_SYNC_MS));
@@ -57,9 +57,12 @@ impl Operator {
     }
 
     /// While no disk is better than another, the leader stays, so that reads go on.
-    fn check_leader_stays(&mut self, leader: usize, voters: &[usize]) -> Checked {
+    fn check_leader_stays(&mut self, leader: usize, voters: &[usize], is_on_disk: bool) -> Checked {
+        // With a state machine on disk, the leader's sync holds up the commits. It may then leave after a single sync
+        // that was far slower than a quorum's, and no further write would show it that their disks have stalled too.
+        let (least_ms, may_stall) = if is_on_disk { (20, &voters[..voters.len() - 1]) } else { (10, voters) };
         let view = self.ask(leader, Replica::view);
-        self.set_disks(voters, SlowDisk { delay_ns: (10 * MS, 120 * MS), stalled_until: 0 });
+        self.set_disks(voters, SlowDisk { delay_ns: (least_ms * MS, 120 * MS), stalled_until: 0 });
         self.run(25 * SECOND_MS)?;
         Self::require(
             leader,
@@ -67,10 +70,11 @@ impl Operator {
             "leaves its view because all disks are uneven",
         )?;
         // The group needs one of the stalled disks, which may include the leader's.
-        let first = self.rng.usize(..=voters.len() / 2);
+        let count = voters.len().div_ceil(2);
+        let first = self.rng.usize(..=may_stall.len() - count);
         self.set_disks(voters, SlowDisk::default());
         let stall = SlowDisk { delay_ns: (0, 0), stalled_until: self.now() + 10 * SECOND_MS * MS };
-        self.set_disks(&voters[first..first + voters.len().div_ceil(2)], stall);
+        self.set_disks(&may_stall[first..first + count], stall);
         self.run(12 * SECOND_MS)?;
         Self::require(
             leader,
