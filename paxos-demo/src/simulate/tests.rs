@@ -215,6 +215,8 @@ fn operator_loses_no_write_and_repairs_group() {
     assert!(summary.coverage[Case::VoterChange] > summary.seeds, "the groups did not grow");
     assert!(summary.coverage[Case::RequestedSnapshot] > 0, "no requested snapshot was stored");
     assert!(summary.coverage[Case::RefusedApplication] > 0, "no client refused another application");
+    assert!(summary.coverage[Case::PowerCutAheadOfLeaderSync] > 0, "no power cut met a lagging leader");
+    assert!(summary.coverage[Case::ElectionWithSlowFollower] > 0, "no election needed a slow follower");
     let [upgrades, skipped] =
         [Case::ApplicationUpgrade, Case::SkippedApplicationUpgrade].map(|case| summary.coverage[case]);
     assert!(upgrades > skipped, "{upgrades} upgrades were checked, and {skipped} skipped");

@@ -212,7 +212,7 @@ impl<M: StateMachine> Replica<M> {
         state.append(entry).expect("the batch is numbered to continue the log");
         self.pipeline.on_sent(ctx.now, last);
         self.reads.lease.on_sent(ctx.now, last);
-        if acks_after_sync {
+        if acks_after_sync && ctx.config.durable {
             leader.sync_race.on_sent(ctx.now, last);
         }
         self.latencies.queued.record(ctx.now.saturating_sub(queued_at));

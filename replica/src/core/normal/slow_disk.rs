@@ -66,11 +66,6 @@ impl SyncRace {
 }
 
 impl<M: StateMachine> Replica<M> {
-    #[cfg(feature = "simulation")]
-    pub(crate) fn slow_disk_handovers(&self) -> u32 {
-        self.slow_disk_handovers
-    }
-
     /// Returns whether this leader's current sync is slow, and its syncs have been so for long enough.
     fn has_slow_disk(&self) -> bool {
         let Self { ctx, state, leader, unsynced, .. } = self;

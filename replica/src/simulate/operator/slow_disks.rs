@@ -23,14 +23,7 @@ impl Operator {
         if durability == Durability::Process {
             // Commits wait for syncs only while the group could not outlast one more failure.
             self.stop(&followers[..followers.len() / 2])?;
-        }
-        self.set_disks(followers, steady(SLOW_SYNC_MS * 3 / 4));
-        self.set_disks(&[leader], steady(SLOW_SYNC_MS));
-        let handovers = self.ask(leader, Replica::slow_disk_handovers);
-        self.run(10 * SECOND_MS)?;
-        let has_stayed = self.ask(leader, Replica::slow_disk_handovers) <= handovers;
-        Self::require(leader, has_stayed, "hands over although all disks are slow")?;
-        if durability == Durability::Disk {
+        } else {
             self.check_leader_stays(leader, &voters, is_on_disk)?;
         }
         self.set_disks(followers, SlowDisk::default());
@@ -42,7 +35,7 @@ impl Operator {
         Self::require(leader, has_left, "leads on the only slow disk")?;
         self.set_disks(&voters, SlowDisk::default());
         self.repair()?;
-        self.check_election_with_slow_follower()
+        if durability == Durability::Disk { self.check_election_with_slow_follower() } else { Ok(()) }
     }
 
     fn set_disks(&self, members: &[usize], disk: SlowDisk) {
@@ -62,6 +55,14 @@ impl Operator {
         // that was far slower than a quorum's, and no further write would show it that their disks have stalled too.
         let (least_ms, may_stall) = if is_on_disk { (20, &voters[..voters.len() - 1]) } else { (10, voters) };
         let view = self.ask(leader, Replica::view);
+        self.set_disks(voters, steady(SLOW_SYNC_MS * 3 / 4));
+        self.set_disks(&[leader], steady(SLOW_SYNC_MS));
+        self.run(10 * SECOND_MS)?;
+        Self::require(
+            leader,
+            self.ask(leader, Replica::view) == view,
+            "leaves its view although all disks are slow",
+        )?;
         self.set_disks(voters, SlowDisk { delay_ns: (least_ms * MS, 120 * MS), stalled_until: 0 });
         self.run(25 * SECOND_MS)?;
         Self::require(
