@@ -74,6 +74,11 @@ impl GroupCommit {
         self.sync_ns > 0 && self.commit_ns <= COMMIT_SYNCS_MAX * self.sync_ns
     }
 
+    /// Returns how long after its sending a group is unlikely to be synced anywhere.
+    pub(crate) fn earliest_sync_ns(&self) -> u64 {
+        self.sync_ns * 7 / 8
+    }
+
     /// Whether the queued ops are the rest of a group, so that even a batch that is not full must follow at once.
     pub(crate) fn is_sending(&self) -> bool {
         self.is_sending

@@ -89,6 +89,15 @@ impl Pipeline {
         self.held_until
     }
 
+    /// If writes wait for the last group, returns the earliest time at which that is expected to be synced.
+    pub(crate) fn holds_writes_until(&self) -> Option<u64> {
+        let is_holding = self.has_queued() && self.groups.is_active() && !self.groups.is_sending();
+        self.in_flight
+            .front()
+            .filter(|_| is_holding)
+            .map(|(_, sent_at)| sent_at + self.groups.earliest_sync_ns())
+    }
+
     pub(crate) fn has_queued(&self) -> bool {
         self.batcher.queued_ops() > 0 || !self.backlog.is_empty()
     }

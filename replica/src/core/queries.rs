@@ -121,6 +121,16 @@ impl<M: StateMachine> Replica<M> {
         self.state.stored_op() < self.state.last_op()
     }
 
+    /// See [`Pipeline::holds_writes_until`](super::pipeline::Pipeline::holds_writes_until).
+    pub(crate) fn holds_writes_until(&self) -> Option<u64> {
+        self.pipeline.holds_writes_until()
+    }
+
+    /// Returns the number of linearizable reads that this replica has accepted as the leader.
+    pub(crate) fn reads_accepted(&self) -> u64 {
+        self.ctx.counters.reads
+    }
+
     /// Whether the durability is `disk`.
     pub(crate) fn syncs_each_write(&self) -> bool {
         self.state.syncs_each_write()

@@ -130,9 +130,11 @@ fn run_loop(
         driver.poll_reload();
         let Some((timeout, wake_policy)) = step(&mut host)? else { continue };
         let driver = host.driver();
-        if let Some(storage) = driver.persistence.storage.fd().filter(|_| !driver.all_actions_executed()) {
+        let nap = if driver.all_actions_executed() { driver.sleep.nap } else { Some(timeout) };
+        if let Some((storage, nap)) = driver.persistence.storage.fd().zip(nap) {
             // Packets and local requests stay queued, so they must not end this sleep.
-            sleep(storage, timeout.min(sleep_max))?;
+            driver.endpoint.flush().map_err(DriverError::from)?;
+            sleep(storage, nap.min(timeout).min(sleep_max))?;
             continue;
         }
         let (timeout, local) = (timeout.min(sleep_max), &mut driver.local);

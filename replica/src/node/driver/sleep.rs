@@ -16,6 +16,13 @@ const LOG_WAKE_DIVISOR: u64 = 4;
 /// A follower is idle after this many empty polls.
 const IDLE_POLLS: u32 = 8;
 
+/// The limits of a nap. A shorter one saves no wake-up, and the longest bounds the delay of the first read after a pause.
+const NAP: std::ops::RangeInclusive<u64> = 100_000..=1_000_000;
+/// A leader that gets more events than this in one step has few wake-ups to save.
+const NAP_EVENTS_MAX: usize = 4;
+/// The leader takes no nap for this long after a read.
+const READ_PRIORITY_NS: u64 = 1_000_000_000;
+
 /// The polling interval of a busy follower. It is not a multiple of a kernel tick (1, 4 or 10 ms), because
 /// tick-based CPU accounting would miss work that always runs between two ticks.
 const FOLLOWER_TICK: Duration = Duration::from_micros(4100);
@@ -38,11 +45,15 @@ pub(super) struct SleepPlanner {
     idle_polls: u32,
     /// The setting `busy_poll_us`.
     pub busy_poll: Duration,
+    /// The number of reads so far, and when it last grew.
+    reads: (u64, u64),
+    /// If set, only the storage may end the planned sleep within this time.
+    pub nap: Option<Duration>,
 }
 
 impl SleepPlanner {
     pub(crate) fn new(log_slots: u32, busy_poll: Duration) -> Self {
-        Self { log_slots: log_slots.into(), idle_polls: 0, busy_poll }
+        Self { log_slots: log_slots.into(), idle_polls: 0, busy_poll, reads: (0, 0), nap: None }
     }
 
     /// Returns whether the follower polls on a timer and need not be woken for each op.
@@ -52,6 +63,16 @@ impl SleepPlanner {
     /// progress. The end of that sync wakes the process anyway, and it then reads the ops that have arrived.
     fn polls_on_timer(&self, acks_after_sync: bool, is_storing: bool) -> bool {
         if acks_after_sync { is_storing } else { self.idle_polls < IDLE_POLLS }
+    }
+
+    /// While a leader holds writes for their group, a further write gains nothing from waking it.
+    fn plan_nap(&mut self, replica: &Replica<impl StateMachine>, now: u64) -> Option<Duration> {
+        if replica.reads_accepted() != self.reads.0 {
+            self.reads = (replica.reads_accepted(), now);
+        }
+        let nap_ns = replica.holds_writes_until()?.saturating_sub(now).min(*NAP.end());
+        (NAP.contains(&nap_ns) && now >= self.reads.1 + READ_PRIORITY_NS)
+            .then(|| Duration::from_nanos(nap_ns))
     }
 
     /// Returns the sleep after a step with this many `events`, or `None` if the next step is due. `retry_at` is the next timer of
@@ -65,9 +86,11 @@ impl SleepPlanner {
         retry_at: Option<Instant>,
     ) -> Option<(Duration, WakePolicy)> {
         // A sync takes too long to be worth the CPU time of polling.
-        let awaits_sync = replica.syncs_each_write() && replica.is_storing() && !replica.has_reads();
+        let is_waiting = replica.is_storing() || replica.holds_writes_until().is_some();
+        let awaits_sync = replica.syncs_each_write() && is_waiting && !replica.has_reads();
         endpoint.set_busy_poll(if awaits_sync { Duration::ZERO } else { self.busy_poll });
         let now = endpoint.now_ns();
+        self.nap = self.plan_nap(replica, now).filter(|_| awaits_sync && events <= NAP_EVENTS_MAX);
         let until_deadline = [replica.next_deadline(), persistence.delayed_until]
             .into_iter()
             .flatten()
@@ -131,7 +154,7 @@ mod tests {
     #[test]
     fn acks_never_wait_for_the_timer() {
         for idle_polls in [0, IDLE_POLLS] {
-            let planner = SleepPlanner { log_slots: 16, idle_polls, busy_poll: Duration::ZERO };
+            let planner = SleepPlanner { idle_polls, ..SleepPlanner::new(16, Duration::ZERO) };
             assert!(!planner.polls_on_timer(true, false), "the first op wakes a follower that must sync");
             assert!(planner.polls_on_timer(true, true), "later ops share the next sync");
             assert_eq!(planner.polls_on_timer(false, false), idle_polls == 0, "an idle follower is woken");
