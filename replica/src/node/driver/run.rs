@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::work::{Host, Work};
-use super::{Driver, DriverError, io_error, step};
+use super::{Driver, DriverError, POLL_BUDGET, io_error, step};
 use crate::util::lock;
 
 /// The maximum number of steps in one inline turn. It is limited because the calling thread has its own clients to serve.
@@ -135,6 +135,11 @@ fn run_loop(
             // Packets and local requests stay queued, so they must not end this sleep.
             driver.endpoint.flush().map_err(DriverError::from)?;
             sleep(storage, nap.min(timeout).min(sleep_max))?;
+            if driver.all_actions_executed() {
+                // The size of the next group is derived from the writes that had arrived when the sync ended.
+                let now = driver.begin_step();
+                driver.take_events(now, POLL_BUDGET)?;
+            }
             continue;
         }
         let (timeout, local) = (timeout.min(sleep_max), &mut driver.local);

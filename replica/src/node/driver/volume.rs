@@ -158,7 +158,7 @@ impl VolumeWatch {
                     "Only {free_mib} of the recommended {needed_mib} MiB are free: delete data, or enlarge the volume"
                 ),
             },
-            "That delays writes and elections".into(),
+            "That delays the writes and elections that need this replica".into(),
             "Acknowledged writes can be lost with it: use a persistent volume".into(),
         ];
         for ((before, now), consequence) in
