@@ -39,9 +39,9 @@ pub struct DiskArgs {
     #[arg(long, help_heading = HEADING, value_name = "ID", requires_all = ["sync_us", "slow_us"],
           allow_negative_numbers = true)]
     pub slow_member: Option<u8>,
-    /// How many microseconds the slower disk adds to every sync (1 to 50000).
+    /// How many microseconds the slower disk adds to every sync (1 to 200000).
     #[arg(long, help_heading = HEADING, value_name = "US", requires = "slow_member", allow_negative_numbers = true,
-          value_parser = value_parser!(u32).range(1..=50_000))]
+          value_parser = value_parser!(u32).range(1..=200_000))]
     pub slow_us: Option<u32>,
 }
 
