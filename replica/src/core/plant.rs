@@ -78,7 +78,7 @@ plants! {
     P23, ReplyBeforeCacheInvalidation, "L14", "a write is acknowledged before the kernel read cache is invalidated";
     P24, RestartUsesConfiguredAddresses, "M7", "a restarted member uses the addresses in its configuration file, not the replicated ones";
     P25, BatchesStampedWithLocalClock, "L15", "a leader stamps batches with its own clock, not cluster time";
-    P26, LeaseWithoutDriftMargin, "L12", "a lease lasts as long as its grants, with no margin for clock drift";
+    P26, LeaseWithoutDriftMargin, "L12", "scenario only: a lease lasts as long as its grants, with no margin for clock drift";
     P27, QuorumReadAsksTooFew, "L16", "a quorum read asks one member too few";
     P28, ReadReusesEarlierQuorumRead, "L16", "a read reuses a quorum read that started before it arrived";
     K1, AnyTagAccepted, "F4", "the kernel accepts any authentication tag";

@@ -25,6 +25,8 @@ pub struct Scenario {
     disk: bool,
     /// The group has a key.
     keys: bool,
+    /// All replicas use leases. The clock of replica 0 is slow, and the others are fast.
+    drift: bool,
     slots: u32,
     lines: Vec<Line>,
 }

@@ -96,6 +96,7 @@ pub(super) fn parse(text: &str) -> Result<Scenario, ParseError> {
         replicas: 3,
         disk: false,
         keys: false,
+        drift: false,
         slots: 16,
         lines: Vec::new(),
     };
@@ -119,6 +120,7 @@ pub(super) fn parse(text: &str) -> Result<Scenario, ParseError> {
             }
             ["disk"] => scenario.disk = true,
             ["keys"] => scenario.keys = true,
+            ["drift"] => scenario.drift = true,
             _ => {
                 let command = LineParser { replicas: scenario.replicas, proposed: &mut proposed }
                     .command(&words)
