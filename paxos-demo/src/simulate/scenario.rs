@@ -11,6 +11,7 @@ pub use electrode_replica::internal::simulate::scenario::{Failure, ParseError, S
 const STORE: Application = Application {
     workload: || Box::new(StoreWorkload::default()),
     write: |key, value| Command::Set { key, value }.encoded().expect("a short key"),
+    read: || Command::Get { key: b"a" }.encoded().expect("a short key"),
 };
 
 /// A parsed scenario.

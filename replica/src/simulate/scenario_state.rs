@@ -16,6 +16,8 @@ pub struct Application {
     pub workload: fn() -> Box<dyn Workload>,
     /// Encodes a write, which must contain `value` verbatim.
     pub write: fn(key: &[u8], value: &[u8]) -> Vec<u8>,
+    /// Encodes any query.
+    pub read: fn() -> Vec<u8>,
 }
 
 /// Selects links between replicas. `None` matches any replica.

@@ -14,11 +14,11 @@ use super::super::scenario_state::{
 };
 use super::super::workload::Response;
 use super::super::world::{SimEvent, World};
-use crate::wire::message::{ClientRequest, ReplyStatus};
+use crate::wire::message::{ClientRequest, READ, ReplyStatus};
 
 /// The latency of every packet. It is constant, so only held packets are reordered.
 const LATENCY_NS: u64 = 50 * US;
-/// The source address of forged packets.
+/// The source address of forged packets and of reads.
 const NON_MEMBER: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 9, 9)), 7000);
 
@@ -142,6 +142,15 @@ impl World {
             answered: false,
         });
         self.send_named_request(to, name);
+    }
+
+    /// Sends a read whose response nobody receives.
+    pub(super) fn send_read(&mut self, to: usize) {
+        let scenario = self.scenario();
+        let (command, mut packet) = (&(scenario.application.read)(), Vec::new());
+        let request = ClientRequest { client: 100, request: READ | 1, attempt: 1, command };
+        scenario.group.encode_request(&request, &mut packet);
+        self.schedule_arrival(to, build(NON_MEMBER, self.nodes[to].addr, &packet));
     }
 
     /// Sends or resends a named request.

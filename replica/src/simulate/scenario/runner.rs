@@ -153,6 +153,7 @@ impl Runner {
         match command {
             Command::Propose { to, name } => world.propose(*to, name),
             Command::Retry { to, name } => world.send_named_request(*to, name),
+            Command::Read { to } => world.send_read(*to),
             Command::Drop { link, filter } => world.scenario().add_rule(*link, filter, false),
             Command::Hold { link, filter } => world.scenario().add_rule(*link, filter, true),
             Command::Release { link } => world.release(*link),

@@ -46,6 +46,7 @@ pub(super) struct Line {
 pub(super) enum Command {
     Propose { to: usize, name: String },
     Retry { to: usize, name: String },
+    Read { to: usize },
     Drop { link: Link, filter: PacketFilter },
     Hold { link: Link, filter: PacketFilter },
     Release { link: Link },
@@ -162,6 +163,7 @@ impl LineParser<'_> {
                 Command::Propose { to: self.node(to)?, name: name.to_owned() }
             }
             ["retry", to, name] => Command::Retry { to: self.node(to)?, name: self.request(name)? },
+            ["read", to] => Command::Read { to: self.node(to)? },
             ["drop", from, "->", to, ref filter @ ..] => {
                 Command::Drop { link: self.link(from, to)?, filter: self.filter(filter)? }
             }
