@@ -276,6 +276,7 @@ impl<M: StateMachine> Replica<M> {
     /// Records the end of a save that has held up all actions for `save_ns`. That time does not count towards the view change timeout.
     pub(crate) fn on_saved(&mut self, now: u64, save_ns: u64) {
         self.ctx.advance(now);
+        self.unsynced.last_wait_ns = save_ns;
         if !self.ctx.planted(PlantedBug::ViewTimerRunsDuringSync) {
             self.election.timeout_at += save_ns;
             self.election.save_ns = save_ns;

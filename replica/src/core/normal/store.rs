@@ -136,7 +136,7 @@ impl<M: StateMachine> Replica<M> {
         let (previous, op) = (self.state.stored_op(), op.min(self.state.last_op()));
         if op > previous {
             self.state.mark_durable(op);
-            self.unsynced.on_synced(op);
+            self.unsynced.on_synced(self.ctx.now, op);
             match self.state.role() {
                 Role::Follower => {
                     self.follower.sync_delay.on_synced(self.ctx.now, self.state.log(), op);

@@ -17,6 +17,10 @@ use crate::wire::peer::PeerMessage;
 const BATCH_OVERHEAD_BYTES: usize = 256;
 /// A follower tolerates this many times as much as a leader, because it has to leave the view at its limit.
 const FOLLOWER_FACTOR: usize = 4;
+/// A save takes up to this many syncs.
+const SAVE_SYNCS: u64 = 4;
+/// A follower waits for its leader's save for at most this many leader timeouts.
+const SAVE_TIMEOUTS_MAX: u64 = 40;
 
 #[derive(Debug, Default)]
 pub(crate) struct Unsynced {
@@ -24,6 +28,10 @@ pub(crate) struct Unsynced {
     batches: VecDeque<(OpNumber, u64, usize)>,
     bytes: usize,
     reported_at: u64,
+    /// How long this member last waited for its disk, for a batch or a save.
+    pub last_wait_ns: u64,
+    /// When this follower's leader began to report that it waits for its disk.
+    leader_syncing_since: u64,
 }
 
 impl Unsynced {
@@ -33,10 +41,20 @@ impl Unsynced {
         self.bytes += bytes;
     }
 
-    pub(super) fn on_synced(&mut self, op: OpNumber) {
-        while let Some((.., bytes)) = self.batches.pop_front_if(|(last, ..)| *last <= op) {
-            self.bytes -= bytes;
+    pub(super) fn on_synced(&mut self, now: u64, op: OpNumber) {
+        while let Some((_, arrived_at, bytes)) = self.batches.pop_front_if(|(last, ..)| *last <= op) {
+            (self.bytes, self.last_wait_ns) = (self.bytes - bytes, now - arrived_at);
         }
+    }
+
+    /// Records a report from the leader. Returns whether its save would have taken as long on this disk, so that an election cannot help.
+    fn excuses_leader(&mut self, ctx: &Context, is_first: bool) -> bool {
+        if is_first {
+            self.leader_syncing_since = ctx.now;
+        }
+        let patience_ns =
+            (SAVE_SYNCS * self.last_wait_ns).min(SAVE_TIMEOUTS_MAX * ctx.config.leader_timeout_ns);
+        ctx.now < self.leader_syncing_since + patience_ns
     }
 
     pub(crate) fn is_full(&self, ctx: &Context) -> bool {
@@ -84,6 +102,14 @@ impl<M: StateMachine> Replica<M> {
 
     pub(in crate::core) fn on_peer_syncing(&mut self, from: ReplicaId) {
         self.peers.mark_reachable(&mut self.ctx, from);
+        let is_first = !self.peers[from].is_syncing(&self.ctx);
+        if self.state.is_follower()
+            && self.state.syncs_each_write()
+            && from == self.state.leader()
+            && self.unsynced.excuses_leader(&self.ctx, is_first)
+        {
+            self.on_leader_heard(self.ctx.now);
+        }
         let activity = &mut self.peers[from].activity;
         // Until its save ends, the peer could not follow to another view.
         (activity.syncing_at, activity.waiting_at) = (self.ctx.now, NEVER);

@@ -144,3 +144,22 @@ fn leader_waits_for_followers_that_report_their_stalled_disks() {
     leader.on_durable(MS, op(1));
     assert_eq!(leaves_at(leader, |leader, now| drop(deliver(leader, now, 1, PeerMessage::Syncing))), None);
 }
+
+#[test]
+fn follower_waits_for_the_leaders_save_only_as_long_as_its_own_would_take() {
+    for (own_sync_ms, expected_ms) in [(1, 300), (200, 1050), (60_000, 12_250)] {
+        let mut follower = following_with(ReplicaConfig { durable: true, ..config(1, 3) });
+        follower.on_logged(0, View(0), op(1), op(1), op(0), &payload(&[(1, 1, &set("v"))]));
+        follower.on_leader_heard(own_sync_ms * MS);
+        follower.on_durable(own_sync_ms * MS, op(1));
+        let suspects_after_ms = (0..20_000).step_by(50).find(|ms| {
+            let now = (own_sync_ms + ms) * MS;
+            deliver(&mut follower, now, 0, PeerMessage::Syncing);
+            follower.on_tick(now);
+            sent(&drain(&mut follower), 2)
+                .iter()
+                .any(|message| matches!(message, PeerMessage::PreVote { .. }))
+        });
+        assert_eq!(suspects_after_ms, Some(expected_ms), "own sync: {own_sync_ms} ms");
+    }
+}
