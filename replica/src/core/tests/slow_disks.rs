@@ -148,7 +148,7 @@ fn leader_waits_for_followers_that_report_their_stalled_disks() {
 #[test]
 fn follower_waits_for_the_leaders_save_only_as_long_as_its_own_would_take() {
     for (own_sync_ms, expected_ms) in [(1, 300), (200, 1050), (60_000, 12_250)] {
-        let mut follower = following_with(ReplicaConfig { durable: true, ..config(1, 3) });
+        let mut follower = connected(ReplicaConfig { durable: true, ..config(1, 3) });
         follower.on_logged(0, View(0), op(1), op(1), op(0), &payload(&[(1, 1, &set("v"))]));
         follower.on_leader_heard(own_sync_ms * MS);
         follower.on_durable(own_sync_ms * MS, op(1));
