@@ -9,10 +9,13 @@ use super::StorageError;
 type Outcome<T> = thread::Result<Result<T, StorageError>>;
 
 /// The save that is running, if any, and its result of type `T`.
-pub(super) struct Saving<T>(Option<(Receiver<Outcome<T>>, Option<JoinHandle<()>>)>);
+pub(super) struct Saving<T> {
+    result: Option<Receiver<Outcome<T>>>,
+    thread: Option<JoinHandle<()>>,
+}
 
 impl<T: Send + 'static> Saving<T> {
-    pub(super) const NONE: Self = Self(None);
+    pub(super) const NONE: Self = Self { result: None, thread: None };
 
     /// Starts `save`, and calls `wake` once its result can be taken.
     pub(super) fn start(
@@ -29,22 +32,26 @@ impl<T: Send + 'static> Saving<T> {
         };
         let thread = thread::Builder::new().name("save".into()).spawn(run);
         let thread = thread.map_err(StorageError::io("starting a thread for", "a save".into()));
-        self.0 = Some((result, thread.map_err(|error| on_failure.send(Ok(Err(error)))).ok()));
+        self.thread = thread.map_err(|error| on_failure.send(Ok(Err(error)))).ok();
+        self.result = Some(result);
     }
 
     pub(super) fn is_running(&self) -> bool {
-        self.0.is_some()
+        self.result.is_some()
     }
 
     /// Returns the result once there is one, and resumes a panic.
     pub(super) fn take(&mut self) -> Option<Result<T, StorageError>> {
-        let result = self.0.as_ref()?.0.try_recv().ok()?;
+        let result = self.result.as_ref()?.try_recv().ok()?;
         self.join();
         Some(result.unwrap_or_else(|panic| resume_unwind(panic)))
     }
 
     /// Waits for the thread, which keeps the directory locked.
     pub(super) fn join(&mut self) {
-        self.0.take().and_then(|(_, thread)| thread).into_iter().for_each(|thread| _ = thread.join());
+        self.result = None;
+        if let Some(thread) = self.thread.take() {
+            _ = thread.join();
+        }
     }
 }
