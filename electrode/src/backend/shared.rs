@@ -216,6 +216,7 @@ pub(crate) fn begin_round(memory: &impl Memory, round: &RoundSlot) {
 
 /// Sets the leader's bit in a published round (L3). A program whose CAS comes later counts that bit. One whose CAS came
 /// earlier has already raised its match index, which the caller's next recount sees.
+#[cfg(ebpf)]
 pub(crate) fn add_own_ack(memory: &impl Memory, op: OpNumber, me: ReplicaId) {
     let word = memory.word(WordId::Acks(op));
     let mut acks = word.load(Acquire);
