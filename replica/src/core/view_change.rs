@@ -542,11 +542,6 @@ impl<M: StateMachine> Replica<M> {
     /// the replica retries the current one.
     fn on_view_change_timeout(&mut self) {
         let Self { ctx, state, peers, election, .. } = self;
-        if let Some(op) = election.missing_commit.filter(|_| election.attempts > 2)
-            && election.reported_missing_commit.replace(op) != Some(op)
-        {
-            ctx.report(ReplicaEvent::AwaitsCommitted { op });
-        }
         // A member that has not announced the view recently may have moved on.
         let window = if ctx.planted(PlantedBug::PeerAwaitsViewForever) {
             NEVER
@@ -561,7 +556,14 @@ impl<M: StateMachine> Replica<M> {
             leader.waiting_at.min(leader.syncing_at) != NEVER && !waiting.contains(state.leader());
         let may_start = (election.is_decided() && !state.is_own_view())
             || is_leader_syncing && election.awaits_leader_sync(ctx);
-        if !may_start && state.voters().is_quorum(waiting) && state.voters().has(ctx.config.me) {
+        let has_quorum = state.voters().is_quorum(waiting) && state.voters().has(ctx.config.me);
+        // Further views may find the missing op, but only a quorum can try them.
+        if let Some(op) = election.missing_commit.filter(|_| election.attempts > 2 || !has_quorum)
+            && election.reported_missing_commit.replace(op) != Some(op)
+        {
+            ctx.report(ReplicaEvent::AwaitsCommitted { op });
+        }
+        if !may_start && has_quorum {
             return self.start_view_change(self.state.next_view());
         }
         election.extend_timeout(ctx);

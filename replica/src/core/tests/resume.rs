@@ -161,6 +161,33 @@ fn recovery_ends_although_a_member_has_the_new_op_only_in_a_snapshot() {
 }
 
 #[test]
+fn loss_of_the_chosen_log_is_reported_although_no_further_view_can_start() {
+    let mut group = Group::new(&[(Intact, 5), (Incomplete, 0), (Incomplete, 0)], 0);
+    group.run(3000);
+    let mut coordinator = group.collect_statuses();
+    coordinator.plan(false).unwrap().unwrap();
+    (1..3).for_each(|member| group.exchange(&mut coordinator, member));
+    group.replicas[0] = Group::new(&[(Incomplete, 0); 3], 0).replicas.remove(0);
+
+    // Member 1 collects both votes in its view. Without member 2, it then stays in that view.
+    while group.replicas[1].state.leader() != id(1) {
+        group.step();
+    }
+    group.run(100);
+    group.down = ReplicaSet::EMPTY.with(id(2));
+    group.events.clear();
+    assert_eq!(group.run(10_000), None);
+    let report = Action::Report(ReplicaEvent::AwaitsCommitted { op: op(5) });
+    assert!(group.events.contains(&report), "{:?}", group.events);
+
+    group.down = ReplicaSet::EMPTY;
+    let mut coordinator = group.collect_statuses();
+    coordinator.plan(true).unwrap().unwrap();
+    (0..3).for_each(|member| group.exchange(&mut coordinator, member));
+    assert_eq!(group.run(60_000), Some(0));
+}
+
+#[test]
 fn waits_for_member_that_may_hold_tail() {
     for state in [Uncertain, Incomplete] {
         let mut group = Group::new(&[(Intact, 5), (state, 3), (Intact, 1)], 0);
