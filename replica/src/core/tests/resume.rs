@@ -87,7 +87,7 @@ impl Group {
     }
 
     fn collect_statuses(&mut self) -> Coordinator {
-        let mut coordinator = Coordinator::new(self.replicas.len(), 7);
+        let mut coordinator = Coordinator::new(self.replicas.len(), self.now + 1);
         for member in ReplicaSet::all(self.replicas.len()).difference(self.down).iter() {
             self.exchange(&mut coordinator, member.index());
         }
@@ -169,12 +169,12 @@ fn loss_of_the_chosen_log_is_reported_although_no_further_view_can_start() {
     (1..3).for_each(|member| group.exchange(&mut coordinator, member));
     group.replicas[0] = Group::new(&[(Incomplete, 0); 3], 0).replicas.remove(0);
 
-    // Member 1 collects both votes in its view. Without member 2, it then stays in that view.
-    while group.replicas[1].state.leader() != id(1) {
+    // Member 2 collects both votes in the second view. Without member 1, it then stays in that view.
+    while group.replicas[2].state.leader() != id(2) {
         group.step();
     }
     group.run(100);
-    group.down = ReplicaSet::EMPTY.with(id(2));
+    group.down = ReplicaSet::EMPTY.with(id(1));
     group.events.clear();
     assert_eq!(group.run(10_000), None);
     let report = Action::Report(ReplicaEvent::AwaitsCommitted { op: op(5) });
