@@ -557,8 +557,9 @@ impl<M: StateMachine> Replica<M> {
         let may_start = (election.is_decided() && !state.is_own_view())
             || is_leader_syncing && election.awaits_leader_sync(ctx);
         let has_quorum = state.voters().is_quorum(waiting) && state.voters().has(ctx.config.me);
-        // Further views may find the missing op, but only a quorum can try them.
-        if let Some(op) = election.missing_commit.filter(|_| election.attempts > 2 || !has_quorum)
+        // Further views may find the missing op, but only a quorum can try them. One that has started may have found it.
+        let is_stuck = election.attempts > 2 || !has_quorum && state.is_view_unused();
+        if let Some(op) = election.missing_commit.filter(|_| is_stuck)
             && election.reported_missing_commit.replace(op) != Some(op)
         {
             ctx.report(ReplicaEvent::AwaitsCommitted { op });
