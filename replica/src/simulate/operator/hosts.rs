@@ -92,20 +92,22 @@ impl Site {
         world.links.iter_mut().flatten().for_each(|link| link.blocked = false);
     }
 
-    /// Returns whether a member cannot reach another because of an address in its cluster.toml that the log has never
-    /// recorded, and so does not override (M7). Only the operator can correct that.
+    /// Returns whether a member cannot reach another because its cluster.toml has a wrong address or none, and the log has
+    /// no record that overrides this (M7). Only the operator can correct that.
     pub(crate) fn lists_unlogged_address(&self, world: &World) -> bool {
         let members = self.members();
-        let is_overridden = |member: usize, listed| {
+        let is_overridden = |member: usize, listed: Option<SocketAddr>| {
             let logs = members.iter().filter_map(|other| self.replica(world, *other));
             logs.flat_map(|replica| replica.addresses().iter())
-                .any(|entry| entry.member.index() == member && entry.overrules(listed))
+                .any(|entry| entry.member.index() == member && listed.is_none_or(|at| entry.overrules(at)))
         };
         members.iter().any(|&from| {
             let config = world.config_of(self.seats[from].host);
             members.iter().any(|&to| {
-                let outdated = config.replicas.get(to).filter(|at| **at != self.machine(world, to).addr);
-                outdated.is_some_and(|at| !is_overridden(to, *at)) && !self.reaches(world, from, to)
+                let listed = config.replicas.get(to).copied();
+                listed != Some(self.machine(world, to).addr)
+                    && !is_overridden(to, listed)
+                    && !self.reaches(world, from, to)
             })
         })
     }
