@@ -9,7 +9,7 @@ use zerocopy::little_endian::{U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::Owner;
-use crate::core::snapshot::encoded::ReadChunks;
+use crate::core::snapshot::encoded::{ReadChunks, Summary};
 use crate::core::snapshot::{Measurement, Snapshot};
 use crate::storage::StorageError;
 use crate::storage::files::{Files, UNFINISHED, UnfinishedFile, read_if_exists, write_atomic};
@@ -223,12 +223,16 @@ pub(super) fn newest(files: &dyn Files, owner: Owner) -> Result<Option<(OpNumber
     let mut found = Vec::new();
     for number in names.iter().filter_map(|name| layout::snapshot_number(name)) {
         let file = read_if_exists(files, &layout::snapshot_name(number))?.unwrap_or_default();
-        if let Ok((Header { op, bytes, crc, .. }, _)) = Header::read_from_prefix(&file) {
-            found.push(SnapshotRef { number, op: OpNumber(op.get()), bytes: bytes.get(), crc: crc.get() });
+        if let Ok((Header { op, bytes, crc, .. }, body)) = Header::read_from_prefix(&file)
+            && let Ok(summary) = Summary::parse(body, bytes.get())
+        {
+            let stored = SnapshotRef { number, op: OpNumber(op.get()), bytes: bytes.get(), crc: crc.get() };
+            // No checksum covers the header's op, and no log record confirms it here.
+            found.push((OpNumber(summary.op), stored));
         }
     }
-    found.sort_unstable_by_key(|snapshot| snapshot.op);
-    Ok(found.into_iter().rev().find_map(|snapshot| Some((snapshot.op, read(files, owner, snapshot).ok()?))))
+    found.sort_unstable_by_key(|(op, _)| *op);
+    Ok(found.into_iter().rev().find_map(|(op, stored)| Some((op, read(files, owner, stored).ok()?))))
 }
 
 pub(super) fn header(owner: Owner, snapshot: SnapshotRef) -> Header {
@@ -283,6 +287,24 @@ mod tests {
             let written = write_state(files, owner, 1, state.clone(), || Ok(())).ok().unwrap();
             assert_eq!(encodings.load(Ordering::Relaxed), expected);
             assert!(read(files, owner, written).unwrap() == state.encode());
+        }
+    }
+
+    #[test]
+    fn no_changed_bit_gives_a_salvaged_snapshot_a_wrong_op() {
+        let (files, owner) = (SimFiles::new(), Owner { id: ReplicaId(0), config_hash: 1 });
+        let (name, body) =
+            (layout::snapshot_name(1), Service::<Store>::new(8).snapshot(OpNumber(3)).encode());
+        write(&files, owner, 1, OpNumber(3), &body).unwrap();
+        let intact = files.read(&name).unwrap();
+        let op_bytes = std::mem::offset_of!(Header, op)..std::mem::offset_of!(Header, bytes);
+        for bit in 0..8 * intact.len() {
+            let mut damaged = intact.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            files.put(&name, damaged);
+            let expected =
+                op_bytes.contains(&(bit / 8)).then(|| (OpNumber(3), Bytes::copy_from_slice(&body)));
+            assert_eq!(newest(&files, owner).unwrap(), expected, "bit {bit}");
         }
     }
 
