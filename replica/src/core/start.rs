@@ -213,6 +213,9 @@ impl<M: StateMachine> Replica<M> {
             if let Some((op, bytes)) = snapshot {
                 self.restore(op, &bytes)?;
             }
+            if is_intact {
+                self.state.record_snapshot_commit();
+            }
             // Storage deletes whole segments, so the log may overlap the snapshot.
             let covered = self.state.last_op();
             log.into_iter()

@@ -244,6 +244,15 @@ impl State {
         grows
     }
 
+    /// Records the stored snapshot's ops as committed, because the stored history may lag behind it (D17). They are of the
+    /// history's view if this replica has never left that.
+    pub(crate) fn record_snapshot_commit(&mut self) {
+        let known = &mut self.history.committed;
+        if [self.view, self.last_normal_view] == [known.view; 2] {
+            known.op = known.op.max(self.commit);
+        }
+    }
+
     pub(crate) fn history_mut(&mut self) -> &mut History {
         &mut self.history
     }

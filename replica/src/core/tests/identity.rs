@@ -4,6 +4,7 @@
 use super::*;
 use crate::core::identity::{Entropy, Report};
 use crate::core::plant::{PlantedBug, PlantedBugs};
+use crate::core::service::Service;
 use crate::wire::history::{History, Position, StartedView, Timeline, VIEWS_MAX};
 use crate::wire::info::Version;
 use crate::wire::recovery::{Datagram, RecoveryRequest, RecoveryStatus, Step};
@@ -31,6 +32,27 @@ fn handshake(first: &mut Replica, other: &mut Replica) -> Vec<Action> {
         actions
     };
     (0..8).flat_map(|_| (forward(first, other), forward(other, first)).1).collect()
+}
+
+#[test]
+fn stored_snapshot_extends_a_history_of_its_own_view() {
+    // Each case has the stored view, the last normal view, and the op that the history must then hold.
+    for (view, last_normal_view, committed) in [(4, 4, 5), (5, 4, 3), (5, 5, 3)] {
+        let mut meta = ReplicaMeta::default();
+        meta.history.committed = log_position(4, 3);
+        let snapshot = Service::<crate::test_store::Store>::new(8).snapshot(op(5)).encode();
+        let stored = StoredState::Log {
+            view: View(view),
+            last_normal_view: View(last_normal_view),
+            snapshot: Some((op(5), snapshot)),
+            log: Vec::new(),
+        };
+        let config = ReplicaConfig { durable: true, ..config(0, 3) }.with_meta(meta);
+        let replica = Replica::start(0, config, stored).unwrap();
+        let fork = StartedView { view: View(6), origin: log_position(4, 4), id: 1 };
+        assert_eq!(replica.state.history().committed, log_position(4, committed));
+        assert_eq!(replica.state.history().rules_out(fork), committed == 5);
+    }
 }
 
 #[test]
