@@ -24,6 +24,9 @@ use crate::storage::{self, PinnedLog};
 /// How long the operator lets a backup run.
 const PATIENCE: Duration = Duration::from_millis(30 * SECOND_MS);
 
+/// A donor has dropped an unfinished backup after this time. Its timeout of 10 s does not follow the simulation's shorter second.
+const DONOR_IDLE_MS: u64 = 10_100;
+
 /// A socket that fails when the operator interrupts its command.
 #[derive(Debug)]
 struct Interruptible(Arc<SimSocket>, Instant);
@@ -76,9 +79,9 @@ impl Operator {
         self.with(Site::update_config_files);
         let member = self.shuffled_members()[0];
         let mut has_succeeded = false;
-        // An election can come between.
-        for _ in 0..3 {
-            has_succeeded = has_succeeded || self.run(SECOND_MS).and_then(|()| self.back_up_group(member))?;
+        // An election can come between, or the donor may still wait for the client of an interrupted backup.
+        for pause in [SECOND_MS, DONOR_IDLE_MS, DONOR_IDLE_MS] {
+            has_succeeded = has_succeeded || self.run(pause).and_then(|()| self.back_up_group(member))?;
         }
         // A changed bit may still be on the member's disk, and then the backup rightly warns.
         if !has_succeeded

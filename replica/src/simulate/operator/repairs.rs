@@ -56,6 +56,21 @@ impl Operator {
         self.with(|site, world| members.iter().for_each(|member| site.kill(world, *member)));
     }
 
+    /// Each member stores a snapshot before it ends.
+    fn stop_all_gracefully(&mut self) -> Checked {
+        for member in self.shuffled_members() {
+            self.with(|site, world| {
+                world.nodes[site.seats[member].host].restart = RestartMode::Never;
+                world.request_stop(site.seats[member].host);
+            });
+        }
+        self.require_soon("a planned stop does not end", |site, world| {
+            site.members().into_iter().all(|member| site.machine(world, member).is_dead())
+        })?;
+        self.kill(&self.members());
+        Ok(())
+    }
+
     /// Waits until all members serve the same state, which must be untainted unless `may_be_tainted`.
     fn await_agreement(&mut self, may_be_tainted: bool) -> Checked {
         self.require_soon("the members do not return to one right state", |site, world| {
@@ -63,11 +78,19 @@ impl Operator {
                 |taint| all(site, world, |replica| replica.is_state_loaded() && is_tainted(replica) == taint);
             have(false) || may_be_tainted && have(true)
         })?;
+        // The rules have changed back, so a replay after a later crash would rightly be refused for lacking the taint.
+        if self.with(|site, world| all(site, world, is_tainted)) {
+            self.stop_all_gracefully()?;
+        }
         self.repair()
     }
 
     /// One member applies a write wrongly, while clients keep writing. The majority's state must prevail.
     fn check_one_differing_member(&mut self) -> Checked {
+        // With a machine on disk, that member must not lead, so no election may be due.
+        if self.with(|site, world| world.profile.is_on_disk && !all(site, world, Replica::is_normal)) {
+            self.repair()?;
+        }
         let Some(voters) = self.voters_and_leader().filter(|voters| voters.len() > 2) else { return Ok(()) };
         let leader = voters[voters.len() - 1];
         let mut member = if self.rng.bool() { leader } else { self.shuffled_members()[0] };
@@ -151,16 +174,7 @@ impl Operator {
     /// After a planned stop, no member may replay a write.
     fn check_planned_upgrade(&mut self) -> Checked {
         let Some(writes) = self.await_quiet()? else { return self.repair() };
-        for member in self.shuffled_members() {
-            self.with(|site, world| {
-                world.nodes[site.seats[member].host].restart = RestartMode::Never;
-                world.request_stop(site.seats[member].host);
-            });
-        }
-        self.require_soon("a planned stop does not end", |site, world| {
-            site.members().into_iter().all(|member| site.machine(world, member).is_dead())
-        })?;
-        self.kill(&self.members());
+        self.stop_all_gracefully()?;
         let is_exact = self.start_with_changed_rules(writes)?;
         if is_exact && !self.with(|site, world| all(site, world, |replica| !is_tainted(replica))) {
             return Err(Violation::new("C26", 0, "a member replays a write after a planned stop"));
