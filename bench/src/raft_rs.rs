@@ -16,11 +16,12 @@ pub fn run(process: Process, network: Network) -> Result<()> {
     let durability = match cluster.durability {
         electrode_replica::Durability::Memory => Durability::Memory,
         electrode_replica::Durability::Process => Durability::Process,
-        electrode_replica::Durability::Disk => Durability::Disk,
+        electrode_replica::Durability::Disk => {
+            Durability::Disk { before_sync: paxos_demo::lab::sync_delay::wait }
+        }
     };
     let mut member =
         Member::<StoreFrontend>::open(network, endpoint.clone(), durability, dir, pin_dir.clone())?;
-    member.delay_syncs(paxos_demo::lab::sync_delay::wait);
     let mut tick_at = Instant::now() + TICK;
     while process.is_running() {
         let now = Instant::now();

@@ -27,6 +27,7 @@ pub mod node;
 pub mod programs;
 pub mod raft_rs;
 pub mod run_stats;
+pub mod wal;
 pub use comparison::{Comparison, Effort};
 pub use group::{Group, GroupConfig};
 pub use testbed::{Testbed, report_skipped};

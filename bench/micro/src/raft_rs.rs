@@ -3,9 +3,11 @@
 //! The UDP and TCP baselines get every optimisation that applies to them: the requests of one poll share a
 //! proposal, the messages of one `Ready` share a system call, and `skip_bcast_commit` is on.
 
+mod busy_poll;
 mod plain;
 mod storage;
 mod tcp;
+mod unsynced;
 
 use std::time::Duration;
 
@@ -18,6 +20,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 
 use self::plain::SocketNode;
 use self::storage::Log;
+use self::unsynced::Unsynced;
 use crate::node::{Frontend, Progress, Result, Write, member_of};
 
 /// The environment variable through which `peers --raft-kernel-acks` reaches the nodes.
@@ -40,14 +43,17 @@ pub enum Network {
 }
 
 /// Where a member keeps its log.
-#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+#[derive(Copy, Clone, Debug)]
 pub enum Durability {
     /// In memory. With `electrode-raft`, the kernel acknowledges.
     Memory,
     /// In a file that is not synced. With `electrode-raft`, the kernel acknowledges.
     Process,
     /// In a synced file. With `electrode-raft`, the kernel acknowledges only if [`KERNEL_ACKS`] is set.
-    Disk,
+    Disk {
+        /// Called before each sync, to emulate a disk.
+        before_sync: fn(),
+    },
 }
 
 enum Node {
@@ -70,6 +76,8 @@ pub struct Member<F> {
     node: Node,
     frontend: F,
     proposals: Vec<Entry>,
+    /// `None` unless the log is synced.
+    unsynced: Option<Unsynced>,
     /// Over UDP, each proposal's `MsgAppend` must fit in a datagram.
     proposal_bytes_max: usize,
     /// A temporary BPF file system for pinning the kernel's log, used if the caller gives no `pin_dir`.
@@ -98,11 +106,12 @@ impl<F: Frontend> Member<F> {
             applied: snapshot.get_metadata().index,
             ..raft::Config::new(u64::from(me.0) + 1)
         };
+        let syncs = matches!(durability, Durability::Disk { .. });
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let bpf_fs = pin_dir.is_none().then(BpfFs::new).and_then(std::io::Result::ok);
         let node = if network == Network::Electrode {
             let mut config = electrode_raft::Config::new((1..).zip(endpoint.members.clone()), dir);
-            let waits_for_sync = durability == Durability::Disk && std::env::var_os(KERNEL_ACKS).is_none();
+            let waits_for_sync = syncs && std::env::var_os(KERNEL_ACKS).is_none();
             config.acks = if waits_for_sync { Acks::AfterSync } else { Acks::Kernel };
             config.pin_dir = pin_dir.or(bpf_fs.as_ref().map(BpfFs::path)).unwrap_or(config.pin_dir);
             config.endpoint = endpoint;
@@ -119,7 +128,15 @@ impl<F: Frontend> Member<F> {
         };
         let proposal_bytes_max = if network == Network::Udp { datagram_bytes } else { usize::MAX };
         let frontend = F::new(me, datagram_bytes);
-        let mut member = Self { node, frontend, proposals: Vec::new(), proposal_bytes_max, _bpf_fs: bpf_fs };
+        let mut member = Self {
+            node,
+            frontend,
+            proposals: Vec::new(),
+            unsynced: None,
+            proposal_bytes_max,
+            _bpf_fs: bpf_fs,
+        };
+        member.unsynced = syncs.then(|| Unsynced::new(call!(member.waker())));
         if !snapshot.is_empty() {
             member.frontend.restore(&snapshot.data)?;
         }
@@ -135,11 +152,6 @@ impl<F: Frontend> Member<F> {
             Node::Electrode(node) => &node.raft,
             Node::Plain(node) => &node.raft,
         }
-    }
-
-    /// Emulates a disk by calling `wait` before each sync.
-    pub fn delay_syncs(&mut self, wait: fn()) {
-        call!(self.mut_store()).delay_sync = wait;
     }
 
     /// Advances the clock of raft-rs.
@@ -167,7 +179,13 @@ impl<F: Frontend> Member<F> {
         if let Some(query) = self.frontend.take_read_query() {
             call!(self.read_index(query.to_le_bytes().into()));
         }
-        self.submit_proposals();
+        if let Some((number, messages)) = self.unsynced.as_mut().map_or(Ok(None), Unsynced::next_synced)? {
+            call!(self.on_persist_ready(number));
+            call!(self.send(messages));
+        }
+        if !self.unsynced.as_ref().is_some_and(|unsynced| unsynced.holds(&self.proposals)) {
+            self.submit_proposals();
+        }
         let (raft, log) = (self.raft(), &self.raft().raft_log);
         let (first, last, commit) = (log.first_index(), log.last_index(), log.committed);
         self.frontend.set_progress(Progress {
@@ -213,11 +231,16 @@ impl<F: Frontend> Member<F> {
         for read in ready.take_read_states() {
             self.frontend.on_read_index(u64::from_le_bytes(read.request_ctx[..].try_into()?), read.index);
         }
-        call!(self.mut_store()).persist(&mut ready)?;
-        call!(self.send(ready.take_persisted_messages()));
-        let mut light = call!(self.advance_append(ready));
-        call!(self.send(light.take_messages()));
-        self.apply(light.take_committed_entries());
+        if let Some(unsynced) = self.unsynced.as_mut().filter(|unsynced| unsynced.takes(&ready)) {
+            unsynced.submit(call!(self.mut_store()), &mut ready)?;
+            call!(self.advance_append_async(ready));
+        } else {
+            call!(self.mut_store()).persist(&mut ready)?;
+            call!(self.send(ready.take_persisted_messages()));
+            let mut light = call!(self.advance_append(ready));
+            call!(self.send(light.take_messages()));
+            self.apply(light.take_committed_entries());
+        }
         call!(self.advance_apply());
         call!(self.mut_store()).compact(self.frontend.applied(), || self.frontend.snapshot())
     }

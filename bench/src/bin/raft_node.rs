@@ -2,6 +2,10 @@
 
 use bench::raft_rs::{Network, run};
 
+/// The same allocator as in `paxos-demo`, for a fair comparison.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> std::process::ExitCode {
     bench::harness::main(|process| run(process, Network::Electrode))
 }

@@ -3,16 +3,22 @@
 
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Wake, Waker};
 use std::time::Duration;
 
 use electrode::config::EndpointConfig;
 use electrode::transport::{Config, Incoming, Transport};
 use electrode::{Endpoint, WakePolicy};
 use protobuf::Message as _;
-use raft::RawNode;
 use raft::eraftpb::Message;
+use raft::{RawNode, StateRole};
+use rustix::event::{EventfdFlags, eventfd};
 
+use super::busy_poll::BusyPoll;
 use super::storage::Log;
 use super::tcp::Mesh;
 use crate::node::{Result, member_of, send_in_order};
@@ -22,6 +28,30 @@ pub struct SocketNode {
     transport: Transport,
     tcp: Option<Mesh>,
     buffer: Vec<u8>,
+    busy_poll: BusyPoll,
+    doorbell: Arc<Doorbell>,
+}
+
+/// An eventfd through which the log's thread wakes the node.
+struct Doorbell {
+    fd: OwnedFd,
+    is_rung: AtomicBool,
+}
+
+impl Wake for Doorbell {
+    fn wake(self: Arc<Self>) {
+        if !self.is_rung.swap(true, Ordering::AcqRel) {
+            rustix::io::write(&self.fd, &1_u64.to_ne_bytes()).expect("the counter does not overflow");
+        }
+    }
+}
+
+impl Doorbell {
+    fn clear(&self) {
+        if self.is_rung.load(Ordering::Acquire) && rustix::io::read(&self.fd, &mut [0; 8]).is_ok() {
+            self.is_rung.swap(false, Ordering::AcqRel);
+        }
+    }
 }
 
 impl SocketNode {
@@ -29,7 +59,14 @@ impl SocketNode {
         let tcp = uses_tcp.then(|| Mesh::connect(&endpoint.members, endpoint.me)).transpose()?;
         let mut transport = Transport::open(Config::new(endpoint, dir))?;
         tcp.iter().flat_map(Mesh::descriptors).try_for_each(|fd| transport.wake_on(fd))?;
-        Ok(Self { raw, transport, tcp, buffer: Vec::new() })
+        let fd = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
+        transport.wake_on(fd.as_fd())?;
+        let doorbell = Arc::new(Doorbell { fd, is_rung: AtomicBool::new(false) });
+        Ok(Self { raw, transport, tcp, buffer: Vec::new(), busy_poll: BusyPoll::default(), doorbell })
+    }
+
+    pub fn waker(&self) -> Waker {
+        Arc::clone(&self.doorbell).into()
     }
 
     pub fn send(&mut self, messages: Vec<Message>) {
@@ -54,17 +91,25 @@ impl SocketNode {
         timeout: Duration,
         on_client: &mut dyn FnMut(SocketAddr, &[u8]),
     ) -> electrode_raft::Result<()> {
-        self.transport
-            .wait(if self.raw.has_ready() { Duration::ZERO } else { timeout }, WakePolicy::Eager)?;
+        let is_busy = self.raw.has_ready() || self.busy_poll.continues();
+        self.transport.wait(if is_busy { Duration::ZERO } else { timeout }, WakePolicy::Eager)?;
+        self.doorbell.clear();
         self.transport.poll(on_client)?;
-        let mut step =
-            |bytes| drop(Message::parse_from_carllerche_bytes(&bytes).map(|message| self.raw.step(message)));
+        let mut messages = 0;
+        let mut step = |bytes| {
+            messages += 1;
+            drop(Message::parse_from_carllerche_bytes(&bytes).map(|message| self.raw.step(message)));
+        };
         while let Some(incoming) = self.transport.next_incoming() {
             if let Incoming::Message(_, bytes) = incoming {
                 step(bytes.into());
             }
         }
         self.tcp.iter_mut().for_each(|tcp| tcp.receive(&mut step));
+        // The transport polls by itself after a datagram.
+        if self.tcp.is_some() && self.raw.raft.state == StateRole::Leader {
+            self.busy_poll.on_events(messages);
+        }
         Ok(())
     }
 

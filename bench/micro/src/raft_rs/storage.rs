@@ -1,17 +1,17 @@
 //! The Raft log: in memory and, unless the durability is `memory`, in a file that is never compacted.
 
 use std::collections::VecDeque;
-use std::fs::File;
-use std::io::Write;
+use std::io;
 use std::path::Path;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, HardState, Message, Snapshot};
 use raft::{GetEntriesContext, RaftState, Ready, Storage, StorageError};
 
 use super::Durability;
 use crate::node::Result;
+use crate::wal::{Record, Wal};
 
 /// The interval between snapshots, and the number of applied entries that stay in memory.
 const SNAPSHOT_ENTRIES: u64 = 8192;
@@ -21,77 +21,71 @@ pub struct Log {
     snapshot: Snapshot,
     /// The log. As in etcd, the first entry is a dummy that holds the index and term of the last compacted entry.
     entries: VecDeque<Entry>,
-    file: Option<File>,
-    sync_writes: bool,
-    /// Waits for an emulated disk before each sync.
-    pub delay_sync: fn(),
+    wal: Option<Wal<Message>>,
 }
 
-pub fn put_frame(out: &mut Vec<u8>, body: &[u8]) {
-    out.extend((body.len() as u32).to_le_bytes());
-    out.extend_from_slice(body);
-}
-
-pub fn take_frame(input: &mut BytesMut) -> Option<Bytes> {
-    let length = u32::from_le_bytes(*input.first_chunk()?) as usize;
-    (4 + length <= input.len()).then(|| {
-        input.advance(4);
-        input.split_to(length).freeze()
-    })
+/// The changes of one `Ready`. They reuse the protobuf type `Message`, whose `to` field holds the vote.
+impl Record for Message {
+    fn encode(&self, out: &mut Vec<u8>) -> io::Result<()> {
+        self.write_to_vec(out).map_err(io::Error::other)
+    }
 }
 
 impl Log {
     pub fn open(dir: &Path, durability: Durability, voters: u64) -> Result<Self> {
         let state = RaftState::new(HardState::default(), (1..=voters, []).into());
-        let (entries, sync_writes) = ([Entry::default()].into(), durability == Durability::Disk);
-        let mut log = Self {
-            state,
-            snapshot: Snapshot::default(),
-            entries,
-            file: None,
-            sync_writes,
-            delay_sync: || {},
+        let mut log =
+            Self { state, snapshot: Snapshot::default(), entries: [Entry::default()].into(), wal: None };
+        let before_sync = match durability {
+            Durability::Memory => return Ok(log),
+            Durability::Process => None,
+            Durability::Disk { before_sync } => Some(before_sync),
         };
-        if durability != Durability::Memory {
-            let path = dir.join("raft-log");
-            let file = File::options().create(true).append(true).open(&path)?;
-            let mut rest = BytesMut::from(Bytes::from(std::fs::read(path)?));
-            while let Some(frame) = take_frame(&mut rest) {
-                log.update(Message::parse_from_carllerche_bytes(&frame)?);
-            }
-            file.set_len(file.metadata()?.len() - rest.len() as u64)?;
-            log.file = Some(file);
+        let (wal, records) = Wal::open(&dir.join("raft-log"), before_sync)?;
+        for record in records {
+            log.update(Message::parse_from_carllerche_bytes(&record)?);
         }
-        Ok(log)
+        Ok(Self { wal: Some(wal), ..log })
     }
 
     pub fn latest_snapshot(&self) -> &Snapshot {
         &self.snapshot
     }
 
-    /// Stores a `Ready` as one frame. The frame reuses the protobuf type `Message`, whose `to` field holds the vote.
+    /// Stores a `Ready`, and waits for its sync.
     pub fn persist(&mut self, ready: &mut Ready) -> Result<()> {
+        let change = self.take_change(ready);
+        if let Some(wal) = self.wal.as_ref().filter(|_| ready.must_sync()) {
+            wal.write(&change)?;
+        }
+        self.update(change);
+        Ok(())
+    }
+
+    /// Stores a `Ready`. Returns whether it needs a sync, after which the log's thread calls `on_sync`.
+    pub fn submit(
+        &mut self,
+        ready: &mut Ready,
+        on_sync: impl FnOnce(io::Result<()>) + Send + 'static,
+    ) -> Result<bool> {
+        let change = self.take_change(ready);
+        let wal = self.wal.as_ref().filter(|_| ready.must_sync());
+        let is_submitted = wal.map(|wal| wal.submit(change.clone(), on_sync)).transpose()?.is_some();
+        self.update(change);
+        Ok(is_submitted)
+    }
+
+    fn take_change(&self, ready: &mut Ready) -> Message {
         let HardState { term, vote, commit, .. } = *ready.hs().unwrap_or(&self.state.hard_state);
         let snapshot = (!ready.snapshot().is_empty()).then(|| ready.snapshot().clone()).into();
-        let change = Message {
+        Message {
             term,
             to: vote,
             commit,
             snapshot,
             entries: ready.take_entries().into(),
             ..Message::default()
-        };
-        if let Some(file) = self.file.as_mut().filter(|_| ready.must_sync()) {
-            let mut frame = Vec::new();
-            put_frame(&mut frame, &change.write_to_bytes()?);
-            file.write_all(&frame)?;
-            if self.sync_writes {
-                (self.delay_sync)();
-                file.sync_data()?;
-            }
         }
-        self.update(change);
-        Ok(())
     }
 
     fn update(&mut self, change: Message) {

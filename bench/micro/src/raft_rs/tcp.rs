@@ -5,13 +5,24 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use electrode::types::ReplicaId;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::storage::{put_frame, take_frame};
-
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+
+fn put_frame(out: &mut Vec<u8>, body: &[u8]) {
+    out.extend((body.len() as u32).to_le_bytes());
+    out.extend_from_slice(body);
+}
+
+fn take_frame(input: &mut BytesMut) -> Option<Bytes> {
+    let length = u32::from_le_bytes(*input.first_chunk()?) as usize;
+    (4 + length <= input.len()).then(|| {
+        input.advance(4);
+        input.split_to(length).freeze()
+    })
+}
 
 struct Connection {
     peer: ReplicaId,
