@@ -196,7 +196,12 @@ impl Operator {
         if self.with(is_advised) && self.rng.bool() {
             self.count(Case::AcceptedState);
             let voter = voters[self.rng.usize(..voters.len())];
-            if self.command(20 * SECOND_MS, |group| group.accept_state(voter))?.is_some() {
+            // A member that has not replayed its log yet must do so with the same rules as the others.
+            self.set_defect(&members, Some(Defect::ChangedRules));
+            let is_accepted = self.command(20 * SECOND_MS, |group| group.accept_state(voter))?.is_some();
+            self.wait_until(20 * SECOND_MS, |site, world| all(site, world, Replica::is_state_loaded))?;
+            self.set_defect(&members, None);
+            if is_accepted {
                 return self.await_agreement(true);
             }
         }

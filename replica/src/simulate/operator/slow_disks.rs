@@ -35,7 +35,7 @@ impl Operator {
         Self::require(leader, has_left, "leads on the only slow disk")?;
         self.set_disks(&voters, SlowDisk::default());
         self.repair()?;
-        if durability == Durability::Disk { self.check_election_with_slow_follower() } else { Ok(()) }
+        if durability == Durability::Disk { self.check_election_with_slow_follower(true) } else { Ok(()) }
     }
 
     fn set_disks(&self, members: &[usize], disk: SlowDisk) {
@@ -100,7 +100,10 @@ impl Operator {
     }
 
     /// The leader stops, and its successor needs a follower whose saves outlast all timeouts.
-    fn check_election_with_slow_follower(&mut self) -> Checked {
+    ///
+    /// With keys, a member drops overtaken messages (U9). In rare runs, that keeps the follower from joining for two timeouts
+    /// after its save, and the leader rightly steps down. The check therefore starts over once if it `may_repeat`.
+    fn check_election_with_slow_follower(&mut self, may_repeat: bool) -> Checked {
         let Some(voters) = self.voters_and_leader().filter(|voters| voters.len() == 3) else { return Ok(()) };
         let (slow, quick, leader) = (voters[0], voters[1], voters[2]);
         let view_changes = |replica: &Replica| replica.status().counters.view_changes;
@@ -110,6 +113,11 @@ impl Operator {
         self.stop(&[leader])?;
         self.run(15 * SECOND_MS)?;
         let is_first = self.ask(quick, view_changes) <= before.map(|count| count + 1);
+        if !is_first && may_repeat && self.with(|_, world| world.profile.has_keys()) {
+            self.set_disks(&[slow], SlowDisk::default());
+            self.repair()?;
+            return self.check_election_with_slow_follower(false);
+        }
         Self::require(quick, is_first, "needs several elections because of a slow follower")?;
         Self::require(
             quick,
