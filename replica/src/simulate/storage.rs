@@ -173,6 +173,10 @@ impl WatchedStorage {
             Save::Meta(_) => "saving the identity",
             Save::Log { .. } => "installing a log",
         };
+        if let Save::Member(_, 0) = save {
+            // This save forgets a peer, which a crash before its end may already have done.
+            lock(&self.shared).nodes[self.node].volume.confirmed.add(save.clone());
+        }
         write_files(&self.shared, self.node, (label, blocks), || self.inner.save(save.clone()))?;
         lock(&self.shared).nodes[self.node].volume.confirmed.add(save);
         effect(&self.shared, self.node, "the end of a write");
