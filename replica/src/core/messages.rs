@@ -270,7 +270,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn on_get_snapshot(&mut self, from: ReplicaId, request: (OpNumber, u64, Option<u64>)) {
-        if !self.state.may_pass_on_state() {
+        if !self.state.may_pass_on_state() && !self.hand_over_replay_check(from) {
             return self.ctx.ignore();
         }
         self.state_check.forget_report(from);

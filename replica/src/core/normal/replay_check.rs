@@ -4,6 +4,8 @@
 //! compared the states. While there is no leader, the members share their records, so that one that has missed the last
 //! ops cannot lead with a history that the others know to be changed.
 
+use electrode::types::ReplicaId;
+
 use crate::core::plant::PlantedBug;
 use crate::core::state_record::{Comparison, StateRecord};
 use crate::core::{Replica, ReplicaEvent};
@@ -37,6 +39,23 @@ impl<M: StateMachine> Replica<M> {
         if let Some(expected) = self.state.record().expected.filter(|_| is_wanted) {
             self.ctx.broadcast(&PeerMessage::ExpectsState(expected));
         }
+    }
+
+    /// Returns whether `member` may have a snapshot of the unchecked replay, and then sends it the record to check.
+    /// That is so only for a stalled leader that cannot finish its replay without another commit, for which it may need `member`.
+    pub(in crate::core) fn hand_over_replay_check(&mut self, member: ReplicaId) -> bool {
+        let Self { ctx, state, pipeline, .. } = self;
+        let is_stuck = state.is_leader()
+            && state.record().differs_at.is_none()
+            && state.voters().has(member)
+            && ctx.now >= pipeline.stalled_since().saturating_add(ctx.config.leader_timeout_ns);
+        let Some(expected) =
+            state.awaited_state().filter(|expected| is_stuck && state.commit() < expected.op)
+        else {
+            return false;
+        };
+        ctx.send(member, PeerMessage::ExpectsState(expected));
+        true
     }
 
     /// Takes over a member's record if that is later than this replica's state and record.

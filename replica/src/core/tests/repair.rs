@@ -266,3 +266,24 @@ fn group_without_a_voter_that_may_lead_waits_for_the_operator() {
     assert_eq!((network.leader().config().me, differing(&network)), (id(2), vec![]));
     assert_eq!(network.replicas[1].service().digest(), network.replicas[2].service().digest());
 }
+
+/// H2: the leader can reach the recorded op only with the ack of a voter that needs a snapshot first.
+#[test]
+fn stalled_leader_passes_on_an_unchecked_replay_with_its_record() {
+    let mut leader = leading(3);
+    let expected = StateReport { op: op(2), version: 0, digest: 0, history: 0, has_alarm: false };
+    prepare_write(&mut leader, 1);
+    prepare_write(&mut leader, 2);
+    leader.state.resume_record(StateRecord { expected: Some(expected), differs_at: None });
+    commit_to(&mut leader, 0, op(1));
+    drain(&mut leader);
+    assert_eq!(leader.status().applied, op(1));
+
+    let timeout = leader.config().leader_timeout_ns;
+    assert_eq!(deliver(&mut leader, timeout - 1, 2, get_snapshot(0, 0)), []);
+    let actions = deliver(&mut leader, timeout, 2, get_snapshot(0, 0));
+    assert_eq!(sent(&actions, 2)[0], &PeerMessage::ExpectsState(expected));
+    let is_sent =
+        |action: &Action| matches!(action, Action::EncodeSnapshot(snapshot) if snapshot.is_streamed);
+    assert!(actions.iter().any(is_sent), "{actions:?}");
+}
