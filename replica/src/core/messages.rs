@@ -183,7 +183,7 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::CheckState { op } if from_leader => _ = self.begin_state_check(op),
             PeerMessage::StateReport(report) => self.on_state_report(from, report),
             PeerMessage::StateDiffers { needs } => self.on_peer_differs(from, needs),
-            PeerMessage::ExpectsState(report) => self.on_expected_state(report),
+            PeerMessage::ExpectsState(report) => self.on_expected_state(from, report),
             // Address gossip: a checksum of all member addresses, and one member's address.
             PeerMessage::AddressDigest { sum: checksum } => Membership::on_gossip(ctx, state, from, checksum),
             PeerMessage::Address(address) if state.learn_addresses(ctx, [&address]) => self.drop_removed(),

@@ -41,10 +41,10 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Returns whether `member` may have a snapshot of the unchecked replay, and then sends it the record to check.
+    /// Returns whether `member` may have a snapshot of the unchecked replay, because it has announced that it will make the same check.
     /// That is so only for a stalled leader that cannot finish its replay without another commit, for which it may need `member`.
     pub(in crate::core) fn hand_over_replay_check(&mut self, member: ReplicaId) -> bool {
-        let Self { ctx, state, pipeline, .. } = self;
+        let Self { ctx, state, pipeline, peers, .. } = self;
         let is_stuck = state.is_leader()
             && state.record().differs_at.is_none()
             && state.voters().has(member)
@@ -55,11 +55,13 @@ impl<M: StateMachine> Replica<M> {
             return false;
         };
         ctx.send(member, PeerMessage::ExpectsState(expected));
-        true
+        // A member whose state is known to differ forgets its record when it installs a snapshot.
+        peers[member].activity.expected_op == expected.op && !peers[member].state_differs(ctx)
     }
 
     /// Takes over a member's record if that is later than this replica's state and record.
-    pub(in crate::core) fn on_expected_state(&mut self, expected: StateReport) {
+    pub(in crate::core) fn on_expected_state(&mut self, from: ReplicaId, expected: StateReport) {
+        self.peers[from].activity.expected_op = expected.op;
         let own = self.state.record();
         // A job or a hash in progress assumes the current record.
         let is_idle = !self.executor.is_running() && !self.state_check.is_hashing;

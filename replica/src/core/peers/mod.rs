@@ -80,6 +80,8 @@ pub(crate) struct Activity {
     pub recovery_response: Option<(View, Option<ViewStart>)>,
     /// The peer is recovering, and may copy the log that this replica has reported to it (D20).
     pub may_copy_log: bool,
+    /// The op of the record with which the peer will compare its replay, or 0 (H2).
+    pub expected_op: OpNumber,
     /// When the leader last received a packet from the peer that was not a replay.
     pub heard_at: u64,
     pub progress: Progress,
@@ -95,6 +97,7 @@ impl Activity {
             vote: None,
             recovery_response: None,
             may_copy_log: false,
+            expected_op: OpNumber(0),
             heard_at,
             progress,
         }

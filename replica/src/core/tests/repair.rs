@@ -280,10 +280,18 @@ fn stalled_leader_passes_on_an_unchecked_replay_with_its_record() {
     assert_eq!(leader.status().applied, op(1));
 
     let timeout = leader.config().leader_timeout_ns;
-    assert_eq!(deliver(&mut leader, timeout - 1, 2, get_snapshot(0, 0)), []);
+    let gets_snapshot = |leader: &mut Replica, now, member| {
+        let is_sent =
+            |action: &Action| matches!(action, Action::EncodeSnapshot(snapshot) if snapshot.is_streamed);
+        deliver(leader, now, member, get_snapshot(0, 0)).iter().any(is_sent)
+    };
+    deliver(&mut leader, 0, 1, PeerMessage::ExpectsState(expected));
+    assert!(!gets_snapshot(&mut leader, timeout - 1, 1), "the leader has not stalled yet");
+    deliver(&mut leader, timeout, 1, PeerMessage::StateDiffers { needs: op(0) });
+    assert!(!gets_snapshot(&mut leader, timeout, 1), "this member would forget the record");
+
     let actions = deliver(&mut leader, timeout, 2, get_snapshot(0, 0));
-    assert_eq!(sent(&actions, 2)[0], &PeerMessage::ExpectsState(expected));
-    let is_sent =
-        |action: &Action| matches!(action, Action::EncodeSnapshot(snapshot) if snapshot.is_streamed);
-    assert!(actions.iter().any(is_sent), "{actions:?}");
+    assert_eq!(actions, [send_to(2, PeerMessage::ExpectsState(expected))]);
+    deliver(&mut leader, timeout, 2, PeerMessage::ExpectsState(expected));
+    assert!(gets_snapshot(&mut leader, timeout, 2));
 }
