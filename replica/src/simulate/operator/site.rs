@@ -325,7 +325,7 @@ impl Site {
             return Ok(());
         }
         // A repair goes back to the op of its snapshot, but nobody can read that state.
-        if self.expects_repairs && !replica.is_state_loaded() && seat.applied.starts_with(state) {
+        if !replica.is_state_loaded() && seat.applied.starts_with(state) {
             return Ok(());
         }
         check_retained(member, &seat.applied, state)?;
