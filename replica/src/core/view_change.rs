@@ -157,6 +157,11 @@ impl<M: StateMachine> Replica<M> {
             Ordering::Greater => self.change_view_to(view, ViewChangeReason::Others),
             Ordering::Equal => {
                 self.peers[from].activity.suspected_at = self.ctx.now;
+                if from == self.state.leader() && self.is_changing_view() {
+                    // The first leader has restarted before it stored its view, and cannot use that view again. It never starts
+                    // the next one itself, and the others may lack a quorum without it.
+                    self.peers[from].activity.waiting_at = self.ctx.now;
+                }
                 self.leader.heartbeat_now(self.ctx.now);
                 self.leave_if_pre_vote_passed();
             }

@@ -21,6 +21,24 @@ fn pre_vote_needs_quorum() {
     }
 }
 
+/// The first leader of two members has crashed after its follower had entered view 0, but before it had stored that view.
+#[test]
+fn restarted_follower_leaves_a_view_that_its_leader_gives_up() {
+    let mut replica =
+        started_with(ReplicaConfig { durable: true, ..config(1, 2) }, stored_log(0, Vec::new()));
+    complete_handshakes(&mut replica);
+    let timeout = replica.config().view_change_timeout_ns;
+    for now in (0..20).map(|quarter| quarter * timeout / 4) {
+        replica.on_tick(now);
+    }
+    assert_eq!((replica.role(), replica.view()), (RoleName::ViewChange, View(0)));
+    for now in (20..40).map(|quarter| quarter * timeout / 4) {
+        deliver(&mut replica, now, 0, PeerMessage::PreVote { view: View(0) });
+        replica.on_tick(now);
+    }
+    assert_eq!(replica.view(), View(1));
+}
+
 /// A heartbeat counts even if the kernel receives it while the replica is freezing (stopping) its fast path
 /// for a view change (U9).
 #[test]
