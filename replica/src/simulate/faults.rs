@@ -223,10 +223,12 @@ impl World {
             |machine: &&Machine| !matches!(machine.restart, RestartMode::Normal | RestartMode::Never);
         let wiped_count = self.nodes[..initial_voters].iter().filter(is_wiped).count();
         let is_minority = node >= initial_voters || 2 * (wiped_count + 1) < initial_voters;
+        // A majority of all members from another cluster would rightly stop the others (D8).
+        let is_outvoted = 2 * (self.nodes.iter().filter(is_wiped).count() + 1) <= self.profile.members;
         let mode = match self.rng.u8(0..4) {
             _ if !is_minority => RestartMode::Never,
             0 | 1 if all_know_storage_id => RestartMode::Wiped { replaced: false },
-            2 if all_have_cluster_ids => RestartMode::OldCluster { replaced: false },
+            2 if all_have_cluster_ids && is_outvoted => RestartMode::OldCluster { replaced: false },
             _ => RestartMode::Never,
         };
         trace!(self, "r{node} will be lost: {mode:?}");

@@ -185,6 +185,9 @@ impl Operator {
     /// After a crash, the replay differs. The operator goes back to the old rules, or accepts a state.
     fn check_upgrade_after_crash(&mut self) -> Checked {
         let Some(writes) = self.await_quiet()? else { return self.repair() };
+        if self.with(|site, _| site.has_forgotten_responses) {
+            return self.repair();
+        }
         let members = self.members();
         self.kill(&members);
         let is_exact = self.start_with_changed_rules(writes)?;

@@ -119,6 +119,8 @@ pub(crate) struct Site {
     pub is_writing: bool,
     /// Whether the operator has made states differ.
     pub expects_repairs: bool,
+    /// Whether the history hash has restarted since the last write that changed rules would taint. A replay with such rules then only raises an alarm (H2).
+    pub has_forgotten_responses: bool,
     /// The remote client writes no more, but still waits for its last writes to be synced.
     pub is_client_finished: bool,
     pub is_reading: bool,
@@ -163,6 +165,7 @@ impl Site {
             oracle: Oracle::default(),
             outcomes,
             expects_repairs: false,
+            has_forgotten_responses: false,
             is_writing: true,
             is_client_finished: false,
             is_reading: false,
@@ -273,8 +276,13 @@ impl Site {
                     self.check_admission(world, member, peer, incarnation)?
                 }
                 Action::OpenGate { view, .. } => self.seats[member].view = view,
-                Action::Prepare { payload, .. } => Writes::in_batch(&payload)
-                    .try_for_each(|write| self.outcomes.on_logged(member, self.seats[member].view, write))?,
+                Action::Prepare { payload, .. } => {
+                    Writes::in_batch(&payload).try_for_each(|write| {
+                        self.outcomes.on_logged(member, self.seats[member].view, write)
+                    })?;
+                    self.has_forgotten_responses =
+                        Writes::ends_with_history_restart(&payload).unwrap_or(self.has_forgotten_responses);
+                }
                 _ => {}
             }
         }

@@ -13,7 +13,7 @@ use crate::simulate::machine::{Defect, Replica};
 use crate::simulate::workload::{Context, Response, Workload};
 use crate::simulate::{Checked, Committed, Violation};
 use crate::util::lock;
-use crate::wire::batch;
+use crate::wire::batch::{self, BatchEntry};
 
 /// A write, identified by the time at which the client sent it.
 pub(crate) type Write = u64;
@@ -81,6 +81,13 @@ impl Writes {
     pub(crate) fn in_batch(payload: &[u8]) -> impl Iterator<Item = Write> {
         let ops = batch::open(payload).expect("a leader wrote it").1.flatten();
         ops.filter_map(|op| Self::parse_command(op.command))
+    }
+
+    /// Returns whether a batch restarts the history hash after its last plain write, or `None` if it has neither.
+    pub(crate) fn ends_with_history_restart(payload: &[u8]) -> Option<bool> {
+        let ops = batch::open(payload).expect("a leader wrote it").1.flatten();
+        let restarts = |op: &BatchEntry<'_>| *op == BatchEntry::RESTART_HISTORY;
+        ops.filter(|op| restarts(op) || op.command.len() == size_of::<Write>()).last().as_ref().map(restarts)
     }
 
     fn parse_command(command: &[u8]) -> Option<Write> {
