@@ -9,8 +9,9 @@
 //! for a fraction of a sync, until the writes of the last group have been followed by as many new ones. It backs off
 //! if they do not come, as under a load with a fixed rate.
 //!
-//! Nothing is held while a commit takes much longer than a sync, as with distant followers or fast disks, or while the
-//! writes are large. Overlapping the syncs with the network then gains more.
+//! Holding makes the stages take turns: nobody sends, applies or replies during the sync. So a group leaves as soon as the
+//! leader's measured time for that many ops reaches a fraction of a sync. A larger load then forms several groups, which
+//! overlap. Nothing is held at all while a commit takes much longer than a sync, as with distant followers or fast disks.
 //!
 //! [`GroupCommit`] is the leader's part, and [`SyncDelay`] the follower's.
 
@@ -21,8 +22,9 @@ use super::log::Log;
 use super::peers::WINDOW_DATAGRAMS_MIN;
 use crate::wire::batch;
 
-/// A group of this size is sent at once. Sending and writing more takes about as long as a slow sync.
-const GROUP_BYTES_MAX: usize = 256 << 10;
+/// A group leaves once this many such groups would keep the leader busy for a sync. The leader's time is only a part of
+/// a group's round trip, which also takes that of the followers and the clients.
+const GROUPS_PER_SYNC: f64 = 5.0;
 /// Writes are held only while a commit takes at most this many syncs.
 const COMMIT_SYNCS_MAX: u64 = 2;
 /// The weight of a new sample in the smoothed times is one in this many.
@@ -43,11 +45,22 @@ pub(super) enum LastGroup {
 /// The wait for the successors of the last group's writes.
 #[derive(Copy, Clone, Debug)]
 struct Wait {
-    /// The wait ends early with this many queued ops.
-    expected_ops: u64,
-    /// It was in vain if it ends with fewer than this many.
-    worthwhile_ops: u64,
+    /// The ops that were queued when the group was synced, and those of the group.
+    queued_ops: u64,
+    synced_ops: u64,
     has_held: bool,
+}
+
+impl Wait {
+    /// The wait ends early with this many queued ops.
+    fn expected_ops(&self) -> u64 {
+        self.queued_ops + self.synced_ops
+    }
+
+    /// It was in vain if it ends with fewer than this many.
+    fn worthwhile_ops(&self) -> u64 {
+        self.expected_ops() - self.synced_ops / 4
+    }
 }
 
 #[derive(Debug, Default)]
@@ -55,6 +68,14 @@ pub(super) struct GroupCommit {
     /// The smoothed times from sending a batch until its sync and its commit. `sync_ns` is 0 while acks need no sync.
     sync_ns: u64,
     commit_ns: u64,
+    /// When the last sync and the last commit were recorded. The batches of a group can report them one by one.
+    synced_at: u64,
+    committed_at: u64,
+    /// Decaying sums of the leader's time for its ops, and of their number.
+    work_ns: f64,
+    work_ops: f64,
+    /// Whether the last group was sent because of its size.
+    is_overlapping: bool,
     /// When all waits after the last sync end.
     waits_until: u64,
     wait: Option<Wait>,
@@ -79,6 +100,11 @@ impl GroupCommit {
         self.sync_ns * 7 / 8
     }
 
+    /// Whether queued ops wait for the last group's sync, and further ops would hardly end that wait.
+    pub(crate) fn awaits_sync(&self) -> bool {
+        self.is_active() && !self.is_sending && !self.is_overlapping
+    }
+
     /// Whether the queued ops are the rest of a group, so that even a batch that is not full must follow at once.
     pub(crate) fn is_sending(&self) -> bool {
         self.is_sending
@@ -86,18 +112,31 @@ impl GroupCommit {
 
     /// Records that the leader has synced `synced_ops` ops, the last of them `sync_ns` after it was sent.
     pub(crate) fn on_synced(&mut self, now: u64, sync_ns: u64, synced_ops: u64, queued_ops: u64) {
-        smooth(&mut self.sync_ns, sync_ns);
-        // Any wait below one sync beats two groups that take turns.
-        self.waits_until = now + sync_ns.min(self.sync_ns) * 3 / 4;
-        let expected_ops = queued_ops + synced_ops;
-        let wait = Wait { expected_ops, worthwhile_ops: expected_ops - synced_ops / 4, has_held: false };
-        self.wait = (self.groups_without_wait == 0).then_some(wait);
-        self.groups_without_wait = self.groups_without_wait.saturating_sub(1);
+        if std::mem::replace(&mut self.synced_at, now) != now {
+            smooth(&mut self.sync_ns, sync_ns);
+            let decay = 1.0 - 1.0 / SMOOTHING as f64;
+            (self.work_ns, self.work_ops) = (self.work_ns * decay, self.work_ops * decay);
+            // Any wait below one sync beats two groups that take turns.
+            self.waits_until = now + sync_ns.min(self.sync_ns) * 3 / 4;
+            self.wait = (self.groups_without_wait == 0).then_some(Wait {
+                queued_ops,
+                synced_ops: 0,
+                has_held: false,
+            });
+            self.groups_without_wait = self.groups_without_wait.saturating_sub(1);
+        }
+        self.work_ops += synced_ops as f64;
+        self.wait.iter_mut().for_each(|wait| wait.synced_ops += synced_ops);
+    }
+
+    /// Records that the leader has spent this time on sending ops, or on applying them and replying.
+    pub(crate) fn on_work(&mut self, ns: u64) {
+        self.work_ns += ns as f64;
     }
 
     /// Records that a batch has committed `commit_ns` after it was sent.
-    pub(crate) fn on_committed(&mut self, commit_ns: u64) {
-        if self.sync_ns > 0 {
+    pub(crate) fn on_committed(&mut self, now: u64, commit_ns: u64) {
+        if std::mem::replace(&mut self.committed_at, now) != now && self.sync_ns > 0 {
             smooth(&mut self.commit_ns, commit_ns);
         }
     }
@@ -108,23 +147,26 @@ impl GroupCommit {
     }
 
     /// Returns until when the queued ops are held, or `None` if they may be sent.
-    pub(crate) fn hold_until(&mut self, now: u64, last: LastGroup, ops: u64, bytes: usize) -> Option<u64> {
+    pub(crate) fn hold_until(&mut self, now: u64, last: LastGroup, ops: u64) -> Option<u64> {
         if self.is_sending || !self.is_active() {
             return None;
         }
-        if bytes < GROUP_BYTES_MAX {
+        let work_ns = ops as f64 * self.work_ns / self.work_ops.max(1.0);
+        let is_large = work_ns * GROUPS_PER_SYNC >= self.sync_ns as f64;
+        if !is_large {
             if last == LastGroup::Syncing {
                 return Some(NEVER);
             }
             if now < self.waits_until {
-                let wait = self.wait.as_mut().filter(|wait| ops < wait.expected_ops);
+                let wait = self.wait.as_mut().filter(|wait| ops < wait.expected_ops());
                 if wait.map(|wait| wait.has_held = true).is_some() || last == LastGroup::Synced {
                     return Some(self.waits_until);
                 }
             }
         }
+        self.is_overlapping = is_large;
         match self.wait.take().filter(|wait| wait.has_held) {
-            Some(wait) if ops >= wait.worthwhile_ops => self.misses = self.misses.saturating_sub(1),
+            Some(wait) if ops >= wait.worthwhile_ops() => self.misses = self.misses.saturating_sub(1),
             Some(_) => {
                 self.groups_without_wait = (1 << self.misses) - 1;
                 self.misses = (self.misses + 1).min(MISSES_MAX);

@@ -91,7 +91,7 @@ impl Pipeline {
 
     /// If writes wait for the last group, returns the earliest time at which that is expected to be synced.
     pub(crate) fn holds_writes_until(&self) -> Option<u64> {
-        let is_holding = self.has_queued() && self.groups.is_active() && !self.groups.is_sending();
+        let is_holding = self.has_queued() && self.groups.awaits_sync();
         self.in_flight
             .front()
             .filter(|_| is_holding)
@@ -285,7 +285,7 @@ impl Pipeline {
             false if state.stored_op() < state.last_op() => LastGroup::Syncing,
             false => LastGroup::Synced,
         };
-        if let Some(until) = self.groups.hold_until(ctx.now, last, ops, self.queued_bytes()) {
+        if let Some(until) = self.groups.hold_until(ctx.now, last, ops) {
             self.held_until = until;
             return None;
         }
@@ -315,6 +315,10 @@ impl Pipeline {
         admits
     }
 
+    pub(crate) fn on_work(&mut self, ns: u64) {
+        self.groups.on_work(ns);
+    }
+
     pub(crate) fn on_sent(&mut self, now: u64, last: OpNumber) {
         self.in_flight.push_back((last, now));
         self.stalled_since = self.stalled_since.min(now);
@@ -336,7 +340,7 @@ impl Pipeline {
         while let Some((_, sent_at)) = self.in_flight.pop_front_if(|(last, _)| *last <= commit) {
             latencies.committed.record(*newest_ns.insert(now - sent_at));
         }
-        newest_ns.into_iter().for_each(|commit_ns| self.groups.on_committed(commit_ns));
+        newest_ns.into_iter().for_each(|commit_ns| self.groups.on_committed(now, commit_ns));
         self.stalled_since = if self.in_flight.is_empty() { NEVER } else { now };
     }
 }

@@ -130,6 +130,11 @@ impl<M: StateMachine> Replica<M> {
         self.follower.sync_delay.until(now, self.state.log()).filter(|_| self.state.is_follower())
     }
 
+    /// Records that this leader has spent `ns` on sending ops, or on applying them and replying.
+    pub(crate) fn on_leader_work(&mut self, ns: u64) {
+        self.pipeline.on_work(ns);
+    }
+
     /// Handles the completed sync of all ops up to `op`.
     pub fn on_durable(&mut self, now: u64, op: OpNumber) {
         self.ctx.advance(now);

@@ -98,6 +98,68 @@ fn fixed_rate_waits_for_no_successors() {
     }
 }
 
+/// Returns a leader that has synced and committed a group of `ops` writes, which took it `work_ns`. Its batches commit one by one.
+fn leader_after_group(ops: u64, work_ns: u64) -> Replica {
+    let mut leader = leading_with(ReplicaConfig { durable: true, pipeline_batches: 1000, ..config(0, 3) });
+    for client in 1..=ops {
+        submit(&mut leader, 0, client, 1, &set("v"));
+        drain(&mut leader);
+    }
+    // The followers are quicker than the leader's disk.
+    (1..=ops).for_each(|last| leader.on_quorum(SYNC_NS, op(last)));
+    assert_eq!(replies(&drain(&mut leader)).len() as u64, ops);
+    leader.on_leader_work(work_ns);
+    leader
+}
+
+/// Submits writes until the leader sends them, and returns their number of ops. A write that ends a batch takes two.
+fn next_group(leader: &mut Replica, now: u64) -> u64 {
+    let before = leader.log().last_op().0;
+    let is_sent = (1..=500).any(|count| {
+        submit(leader, now, 1000 * before + count, 1, &set("v"));
+        !prepares(&drain(leader)).is_empty()
+    });
+    assert!(is_sent);
+    leader.log().last_op().0 - before
+}
+
+#[test]
+fn wait_covers_all_batches_of_the_last_group() {
+    assert!((40..=41).contains(&next_group(&mut leader_after_group(40, 0), SYNC_NS)));
+}
+
+#[test]
+fn group_size_follows_the_measured_work() {
+    for (op_ns, expected) in [(10 * US, 20), (50 * US, 4), (SYNC_NS, 1)] {
+        let mut leader = leader_after_group(40, 40 * op_ns);
+        // The second group leaves during the sync of the first.
+        for ops in [(); 2].map(|()| next_group(&mut leader, SYNC_NS)) {
+            assert!((expected..=expected + 1).contains(&ops), "{ops} ops of {op_ns} ns");
+        }
+    }
+}
+
+/// A pause of the process looks like work.
+#[test]
+fn groups_form_again_after_a_pause() {
+    let (mut leader, mut now) = (leader_after_group(16, 10_000 * MS), SYNC_NS);
+    let mut batches = 0;
+    for request in 2..200 {
+        batches = 0;
+        for client in 1..=16 {
+            submit(&mut leader, now, client, request, &set("v"));
+            batches += prepares(&drain(&mut leader)).len().min(1);
+        }
+        while !leader.pipeline.is_idle() {
+            now += SYNC_NS;
+            leader.on_durable(now, leader.log().last_op());
+            leader.on_quorum(now, leader.log().last_op());
+            drain(&mut leader);
+        }
+    }
+    assert_eq!(batches, 1);
+}
+
 #[test]
 fn writes_to_distant_followers_are_not_held() {
     let mut leader = leading_with(ReplicaConfig { durable: true, ..config(0, 3) });

@@ -14,6 +14,8 @@ pub(super) struct StepTimer {
     pub sent: Histogram,
     pub applied: Histogram,
     applied_op: OpNumber,
+    /// When the last flush with ops or replies ended.
+    flushed_ns: u64,
 }
 
 impl StepTimer {
@@ -21,14 +23,17 @@ impl StepTimer {
     pub(crate) fn on_flush(
         &mut self,
         endpoint: &Endpoint,
-        replica: &Replica<impl StateMachine>,
+        replica: &mut Replica<impl StateMachine>,
         has_sent: bool,
     ) {
         let has_applied = std::mem::replace(&mut self.applied_op, replica.applied()) < replica.applied();
         if !replica.is_leading() || !(has_sent || has_applied) {
             return;
         }
-        let elapsed = endpoint.now_ns().saturating_sub(self.start_ns);
+        let now = endpoint.now_ns();
+        let elapsed = now.saturating_sub(self.start_ns);
+        // A step can flush several times.
+        replica.on_leader_work(elapsed.min(now.saturating_sub(std::mem::replace(&mut self.flushed_ns, now))));
         if has_sent {
             self.sent.record(elapsed);
         }
