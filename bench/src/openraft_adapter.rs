@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   client_write ──> Raft ──> network.rs ──TCP or a call──> Raft of another member
-//!                     ├──> log.rs ──> wal.rs (durability `disk`)
+//!                     ├──> log.rs ──> microbench::wal (durability `disk`)
 //!                     └──> state.rs
 //! ```
 //!
@@ -12,7 +12,6 @@ pub mod frames;
 pub mod log;
 pub mod network;
 pub mod state;
-mod wal;
 
 use std::fmt;
 

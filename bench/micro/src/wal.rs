@@ -1,4 +1,4 @@
-//! The write-ahead log of the raft-rs harness.
+//! The write-ahead log of the raft-rs and openraft harnesses, so that both get the same, fastest known way to write.
 //!
 //! Like Electrode's log, it has checksums, uses direct I/O, and syncs once for all queued records. A small group overwrites zeros
 //! that were written ahead, so that its sync changes no metadata. The file is never compacted, so snapshots need not reach the disk.

@@ -33,6 +33,12 @@ impl Reader {
         decode(&self.buffer[..length])
     }
 
+    /// Returns whether a whole message has arrived, so that [`Self::receive`] will not wait.
+    pub fn has_message(&self) -> bool {
+        let header = self.input.buffer().split_first_chunk();
+        header.is_some_and(|(length, rest)| rest.len() >= u32::from_le_bytes(*length) as usize)
+    }
+
     /// Yields messages until the connection ends or fails.
     pub fn into_stream<T: DeserializeOwned>(self) -> impl Stream<Item = T> {
         stream::unfold(self, |mut reader| async { Some((reader.receive().await.ok()?, reader)) })
@@ -67,7 +73,7 @@ impl Writer {
 }
 
 /// Appends the length of the encoded value, then the value.
-pub(super) fn encode_frame(value: &impl Serialize, buffer: &mut Vec<u8>) -> io::Result<()> {
+fn encode_frame(value: &impl Serialize, buffer: &mut Vec<u8>) -> io::Result<()> {
     let start = buffer.len();
     buffer.extend([0; 4]);
     let length = u32::try_from(encode(value, buffer)?).map_err(io::Error::other)?;

@@ -1,26 +1,43 @@
 //! A member's log and vote. Reads are served from memory; writes can also go to a write-ahead log.
 
 use std::collections::VecDeque;
+use std::fs::File;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use microbench::wal::{self, Wal};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::{EntryPayload, LogIdOptionExt, RaftLogReader};
+use paxos_demo::lab::sync_delay;
+use serde::Serialize;
 
 use super::Types;
-use super::wal::{Record, Wal};
+use super::frames::encode;
 
 /// Soft size limit of an AppendEntries request, which its last entry may exceed. The limit lets a follower
 /// sync one request while the next arrives.
 const REQUEST_BYTES: usize = 1 << 20;
 
+#[derive(Serialize)]
+enum Record {
+    Entries(Vec<EntryOf<Types>>),
+    Vote(VoteOf<Types>),
+    TruncateAfter(Option<LogIdOf<Types>>),
+}
+
+impl wal::Record for Record {
+    fn encode(&self, out: &mut Vec<u8>) -> io::Result<()> {
+        encode(self, out).map(drop)
+    }
+}
+
 #[derive(Clone, Default)]
 pub struct Log {
     memory: Arc<Mutex<Memory>>,
-    wal: Option<Wal>,
+    wal: Option<Arc<Wal<Record>>>,
 }
 
 #[derive(Default)]
@@ -55,7 +72,10 @@ impl Memory {
 impl Log {
     /// Creates a log that syncs to a new file.
     pub fn on_disk(path: &Path) -> io::Result<Self> {
-        Ok(Self { memory: Arc::default(), wal: Some(Wal::create(path)?) })
+        // A member cannot restart, so it must not find a log.
+        File::create_new(path)?;
+        let (wal, _) = Wal::open(path, Some(sync_delay::wait))?;
+        Ok(Self { memory: Arc::default(), wal: Some(Arc::new(wal)) })
     }
 
     fn memory(&self) -> MutexGuard<'_, Memory> {

@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use electrode_store::{Command, Outcome};
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
+use openraft::raft::WriteOption;
 use openraft::{Config, Raft, ReadPolicy, SnapshotPolicy};
 use paxos_demo::lab::sync_delay::SyncDelay;
 use serde::{Deserialize, Serialize};
@@ -107,6 +108,12 @@ async fn confirm_reads(member: Member<Store>, mut waiting: mpsc::UnboundedReceiv
     }
 }
 
+type Responses = mpsc::UnboundedSender<(usize, Response)>;
+
+fn is_read(command: &[u8]) -> bool {
+    matches!(Command::parse(command), Ok(Command::Get { .. }))
+}
+
 struct Node {
     member: Member<Store>,
     state: State<Store>,
@@ -124,22 +131,53 @@ impl Node {
             async move { writer.send_all(stream::poll_fn(|context| queue.poll_recv(context))).await },
         );
         loop {
-            let (session, request) = reader.receive().await?;
-            let (node, responses) = (Arc::clone(&self), responses.clone());
-            tokio::spawn(async move {
-                responses.send((session, node.handle(request).await.map_err(|error| error.to_string())))
-            });
+            let mut writes = Vec::new();
+            while writes.is_empty() || reader.has_message() {
+                match reader.receive().await? {
+                    (session, Request::Execute(command)) if !is_read(&command) => {
+                        writes.push((session, openraft_adapter::Command(command)))
+                    }
+                    (session, request) => {
+                        let (node, responses) = (Arc::clone(&self), responses.clone());
+                        tokio::spawn(async move {
+                            let response = node.handle(request).await.map_err(|error| error.to_string());
+                            responses.send((session, response))
+                        });
+                    }
+                }
+            }
+            tokio::spawn(Arc::clone(&self).write_all(writes, responses.clone()));
+        }
+    }
+
+    /// Proposes the writes that arrived together in one call.
+    async fn write_all(
+        self: Arc<Self>,
+        writes: Vec<(usize, openraft_adapter::Command)>,
+        responses: Responses,
+    ) {
+        let (sessions, commands): (Vec<_>, Vec<_>) = writes.into_iter().unzip();
+        let results = self.member.client_write_many(commands, WriteOption::default()).await;
+        let mut results = results.unwrap_or_else(|error| stream::repeat(error).map(Err).boxed());
+        for session in sessions {
+            let response = match results.next().await {
+                Some(Ok(result)) => result.map(|write| write.response).map_err(|error| error.to_string()),
+                Some(Err(error)) => Err(error.to_string()),
+                None => Err("openraft has stopped".into()),
+            };
+            // The client may have left.
+            let _ = responses.send((session, response));
         }
     }
 
     async fn handle(&self, request: Request) -> Result<Bytes, ClientError> {
-        // The futures of the rare cases are boxed, so that they do not enlarge the task that is spawned for every write.
+        // The future of the rare case is boxed, so that it does not enlarge the task that is spawned for every read.
         match request {
             Request::Initialize => Box::pin(self.initialize()).await,
             Request::Digest => Ok(Bytes::copy_from_slice(&self.state.read(Store::digest).to_le_bytes())),
             Request::Execute(command) => match Command::parse(&command) {
-                Ok(Command::Get { key }) => Box::pin(self.get(key)).await,
-                _ => Ok(self.member.client_write(openraft_adapter::Command(command.clone())).await?.data),
+                Ok(Command::Get { key }) => self.get(key).await,
+                _ => unreachable!("`serve` proposes the writes"),
             },
         }
     }
