@@ -365,7 +365,6 @@ impl<'a> Run<'a> {
         let (id, is_transfer) = match packet {
             Packet::Reply(reply) => (reply.client, reply.status == ReplyStatus::Large),
             // An ack for fragments of a large command, or a fragment of a large result.
-            Packet::FragmentAck(ack) => (ack.client, true),
             Packet::Fragment(fragment) => (fragment.client, true),
             _ => return,
         };

@@ -84,9 +84,9 @@ fn inline_panic_stops_node_but_not_caller() {
     let (mut client, since) = (transport.connect(), Instant::now());
     while node.status().stopped.is_none() {
         assert!(since.elapsed() < WAIT_LIMIT, "the driver never ran inline");
-        let mut session = Session::<()>::new(0);
+        let mut session = Session::<()>::new(0).with_local_member(0);
         session.begin_as(&group, RequestKind::Write, &command, Instant::now());
-        session.packets().for_each(|packet| client.send(packet));
+        client.send(session.local_message(&group, None).unwrap());
         // If the node's thread is asleep, this runs its driver on the calling thread.
         transport.ring();
         std::thread::sleep(Duration::from_millis(5));

@@ -109,9 +109,6 @@ fn run(input: &[u8]) {
         Packet::Request(request) => {
             request.encode(&mut written).expect("parsed input is within the limits");
             check_command(request.command);
-            let mut copy = input.to_vec();
-            ClientRequest::set_attempt(&mut copy, 77);
-            assert_eq!(Packet::parse(&copy), Ok(Packet::Request(ClientRequest { attempt: 77, ..request })));
         }
         Packet::Reply(reply) => {
             reply.encode(&mut written);

@@ -17,7 +17,7 @@ use super::completions::{Outcome, complete_all};
 use super::packets::Packets;
 use super::queue::{Mode, Request};
 use super::requests::check_response;
-use super::session::{CommandTooLong, Group, RequestError, Session, Step};
+use super::session::{CommandTooLong, Group, LocalMessage, RequestError, Session, Step};
 use super::sync::UnsyncedWrites;
 use super::waiting::WaitQueue;
 use super::{Reason, WriteError};
@@ -63,6 +63,8 @@ pub(crate) struct Calls {
     next_timer: Option<Instant>,
     /// Payloads to send, tagged with the recipient's index.
     outgoing: Packets,
+    /// Messages for the member in this process.
+    local_messages: Vec<LocalMessage>,
     /// Completed calls whose callers have not been woken yet.
     completed: Vec<(Request, Outcome)>,
     unsynced: UnsyncedWrites,
@@ -95,6 +97,7 @@ impl Calls {
             in_process: None,
             next_timer: None,
             outgoing: Packets::default(),
+            local_messages: Vec::new(),
             completed: Vec::new(),
             unsynced: UnsyncedWrites::default(),
             write_timeline: TimelineTag::default(),
@@ -157,7 +160,7 @@ impl Calls {
         self.completed.push((call, Ok(Vec::new())));
     }
 
-    fn start_session(&mut self, call: Request, now: Instant) {
+    fn start_session(&mut self, mut call: Request, now: Instant) {
         let is_ordered = matches!(call.mode, Mode::Ordered(..));
         let queued = call.queued_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
         if let Some(reason) = self.refusal(&call, queued) {
@@ -209,7 +212,7 @@ impl Calls {
             let request = if is_remote { SyncRequest::SYNCED_WITH_CLUSTER_ID } else { SyncRequest::SYNCED };
             slot.session.begin_sync(&self.group, request, now);
         } else {
-            slot.session.begin_as(&self.group, call.kind, &call.bytes, now);
+            slot.session.begin_owned(&self.group, call.kind, std::mem::take(&mut call.bytes).into(), now);
         }
         (slot.call, slot.refusal) = (Some(call), None);
         self.has_asked |= slot.session.is_asking();
@@ -263,13 +266,17 @@ impl Calls {
         }
         let slot = &self.slots[index];
         let conditions = self.conditions(slot);
-        for payload in slot.session.packets().map(|packet| &packet[HEADER_BYTES..]) {
-            self.outgoing.push_with(slot.session.target(), |out| {
-                if let Some(conditions) = conditions.filter(|_| payload[0] != TAG_FRAGMENT_ACK) {
-                    conditions.encode(out);
-                }
-                out.extend_from_slice(payload);
-            });
+        if let Some(message) = slot.session.local_message(&self.group, conditions) {
+            self.local_messages.push(message);
+        } else {
+            for payload in slot.session.packets().map(|packet| &packet[HEADER_BYTES..]) {
+                self.outgoing.push_with(slot.session.target(), |out| {
+                    if let Some(conditions) = conditions.filter(|_| payload[0] != TAG_FRAGMENT_ACK) {
+                        conditions.encode(out);
+                    }
+                    out.extend_from_slice(payload);
+                });
+            }
         }
         let at = slot.session.resend_at();
         self.schedule_timer(at);
@@ -288,10 +295,8 @@ impl Calls {
 
     /// Handles a response. Returns whether it was for one of these sessions.
     pub(crate) fn on_packet(&mut self, packet: &Packet<'_>, now: Instant) -> bool {
-        // `Part` is a fragment of a large result, and `Have` acknowledges fragments of a large command.
         let session = match packet {
             Packet::Reply(reply) => reply.client,
-            Packet::FragmentAck(ack) => ack.client,
             Packet::Fragment(fragment) => fragment.client,
             _ => return false,
         };
@@ -505,6 +510,11 @@ impl Calls {
     /// Takes the payloads to send. Return the buffer with [`Self::recycle`].
     pub(crate) fn take_outgoing(&mut self) -> Option<Packets> {
         (!self.outgoing.is_empty()).then(|| std::mem::take(&mut self.outgoing))
+    }
+
+    /// Takes the messages for the member in this process.
+    pub(crate) fn swap_local_messages(&mut self, empty: &mut Vec<LocalMessage>) {
+        std::mem::swap(&mut self.local_messages, empty);
     }
 
     /// Takes back a buffer for reuse.

@@ -36,11 +36,6 @@ impl Packets {
         self.packets.len()
     }
 
-    /// Returns the total length of all packets.
-    pub(crate) fn bytes(&self) -> usize {
-        self.bytes.len()
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
         self.packets.is_empty()
     }

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{JoinHandle, ThreadId};
 use std::time::Instant;
+use std::vec::Drain;
 
 use electrode::types::View;
 use tokio::sync::oneshot;
@@ -12,7 +13,7 @@ use tokio::sync::oneshot;
 use super::busy_poll::BusyPoll;
 use super::completions::Completion;
 use super::doorbell::{Doorbell, Listener};
-use super::packets::Packets;
+use super::session::LocalMessage;
 use super::sync::UnsyncedWrites;
 use super::{Call, Reason, Ticket, WriteError};
 use crate::machine::RequestKind;
@@ -76,8 +77,9 @@ impl Request {
 #[derive(Debug, Default)]
 pub(crate) struct Pending {
     requests: VecDeque<Request>,
-    /// Packets of in-process clients that manage their own sessions, each tagged with its client's index.
-    pub packets: Packets,
+    /// Messages of in-process clients that manage their own sessions, each with its client's index.
+    pub messages: Vec<(usize, LocalMessage)>,
+    pub message_bytes: usize,
     notified: bool,
     /// Why the consumer stops, or has stopped.
     closed: Option<String>,
@@ -222,7 +224,7 @@ pub(crate) struct Consumer {
     pub queue: Arc<Queue>,
     listener: Listener,
     requests: Vec<Request>,
-    packets: Packets,
+    messages: Vec<(usize, LocalMessage)>,
 }
 
 impl Consumer {
@@ -235,24 +237,24 @@ impl Consumer {
             doorbell: Doorbell::new()?,
             busy_poll: BusyPoll::new(),
         });
-        Ok(Self { queue, listener: Listener::default(), requests: Vec::new(), packets: Packets::default() })
+        Ok(Self { queue, listener: Listener::default(), requests: Vec::new(), messages: Vec::new() })
     }
 
-    /// Takes a burst of requests and all packets.
-    pub(crate) fn take(&mut self) -> (impl ExactSizeIterator<Item = Request>, &Packets) {
-        self.packets.clear();
+    /// Takes a burst of requests and all messages.
+    pub(crate) fn take(&mut self) -> (Drain<'_, Request>, Drain<'_, (usize, LocalMessage)>) {
         let mut pending = self.queue.pending();
         let count = pending.requests.len().min(BURST);
         self.requests.extend(pending.requests.drain(..count));
-        std::mem::swap(&mut pending.packets, &mut self.packets);
-        (self.requests.drain(..), &self.packets)
+        std::mem::swap(&mut pending.messages, &mut self.messages);
+        pending.message_bytes = 0;
+        (self.requests.drain(..), self.messages.drain(..))
     }
 
     /// Arms the doorbell until [`Self::unpark`]. Returns whether the thread may sleep.
     pub(crate) fn park(&mut self) -> bool {
         self.listener.arm(&self.queue.doorbell);
         let mut pending = self.queue.pending();
-        !std::mem::take(&mut pending.notified) && pending.requests.is_empty() && pending.packets.is_empty()
+        !std::mem::take(&mut pending.notified) && pending.requests.is_empty() && pending.messages.is_empty()
     }
 
     pub(crate) fn unpark(&mut self) {

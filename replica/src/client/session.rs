@@ -20,6 +20,7 @@ mod error;
 mod first_request;
 mod flow;
 mod group;
+mod local;
 mod numbering;
 mod refusal;
 mod responses;
@@ -31,6 +32,8 @@ mod upload;
 use std::marker::PhantomData;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+
 use self::attempts::Attempts;
 use self::discovery::Discovery;
 use self::numbering::Numbering;
@@ -41,18 +44,19 @@ use self::upload::Upload;
 use super::Ticket;
 use crate::ambient;
 use crate::machine::RequestKind;
-use crate::wire::message::Packet;
+use crate::wire::message::{Conditions, FragmentAck, Packet};
 use crate::wire::sync::{SyncRequest, TimelineTag};
 
 pub use crate::util::random_id;
 pub use error::RequestError;
 pub(crate) use group::MIN_MTU_PAYLOAD_BYTES;
 pub use group::{CommandTooLong, Group};
+pub use local::LocalMessage;
 
 /// The action that the caller must take next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Send [`Session::packets`] to [`Session::target`], before the next step replaces them.
+    /// Send [`Session::local_message`], or else [`Session::packets`] to [`Session::target`], before the next step replaces them.
     /// The session's ID may have changed, so callers that index sessions by ID must check it.
     Send,
     /// Wait for a reply, at most until this time.
@@ -124,7 +128,7 @@ impl<C> Session<C> {
         self
     }
 
-    /// Declares that `member` runs in this process. Packets to it are unencrypted and may exceed the datagram size.
+    /// Declares that `member` runs in this process. It gets [`Self::local_message`] instead of datagrams.
     #[must_use]
     pub fn with_local_member(mut self, member: usize) -> Self {
         self.route.local = Some(member);
@@ -173,7 +177,15 @@ impl<C> Session<C> {
 
     /// Returns the datagrams to send.
     pub fn packets(&self) -> impl Iterator<Item = &[u8]> {
-        self.transfer.packets(&self.route, self.query().map(|(_, datagram)| datagram))
+        self.transfer.packets(self.query().map(|(_, datagram)| datagram))
+    }
+
+    /// Returns the message to send, if the target is the member in this process. A write gets these `conditions`.
+    pub fn local_message(&self, group: &Group, conditions: Option<Conditions>) -> Option<LocalMessage> {
+        (self.route.local == Some(self.target())).then(|| match self.query() {
+            Some(_) => LocalMessage::Ask(FragmentAck::leader_query(self.id(), group.members().len())),
+            None => self.transfer.local_message(self.numbering.current(), conditions),
+        })
     }
 
     /// Returns the total length of [`Self::packets`].
@@ -242,8 +254,8 @@ impl<C> Session<C> {
 
     /// Configures the next request of a pooled session: how long it was `queued`, the `headroom` that the pool
     /// needs in each packet, and the member that the pool reaches without a network.
-    pub(super) fn configure(&mut self, queued: Duration, headroom: usize, in_process: Option<usize>) {
-        (self.timer.queued, self.transfer.headroom, self.route.in_process) = (queued, headroom, in_process);
+    pub(super) fn configure(&mut self, queued: Duration, headroom: usize, local: Option<usize>) {
+        (self.timer.queued, self.transfer.headroom, self.route.local) = (queued, headroom, local);
     }
 
     /// Starts a request. Send [`Session::packets`] next.
@@ -251,6 +263,11 @@ impl<C> Session<C> {
     /// # Panics
     /// Panics if a request is in flight, or if the command fails [`Group::check`].
     pub fn begin_as(&mut self, group: &Group, kind: RequestKind, command: &[u8], now: Instant) {
+        self.begin_owned(group, kind, Bytes::copy_from_slice(command), now);
+    }
+
+    /// Like [`Self::begin_as`], without a copy of the command.
+    pub(super) fn begin_owned(&mut self, group: &Group, kind: RequestKind, command: Bytes, now: Instant) {
         self.numbering.advance(kind, group.first_request.get());
         self.start(group, command, now);
     }
@@ -262,7 +279,7 @@ impl<C> Session<C> {
     /// Panics if a request is in flight.
     pub fn begin_sync(&mut self, group: &Group, request: SyncRequest, now: Instant) {
         self.numbering.advance_to_sync();
-        self.start(group, &request.encode(), now);
+        self.start(group, Bytes::copy_from_slice(&request.encode()), now);
     }
 
     /// Returns the timeline in which the current write was applied, once a reply has said so.
@@ -270,14 +287,14 @@ impl<C> Session<C> {
         self.applied_in
     }
 
-    fn start(&mut self, group: &Group, command: &[u8], now: Instant) {
+    fn start(&mut self, group: &Group, command: Bytes, now: Instant) {
         assert!(!self.is_busy, "one request at a time");
-        assert!(group.check(command).is_ok(), "the command was checked");
+        assert!(group.check(&command).is_ok(), "the command was checked");
         let is_read = self.numbering.is_read();
         (self.is_busy, self.attempts, self.applied_in) = (true, Attempts::default(), None);
         self.route.start(group, is_read);
-        self.transfer.start(group, &self.route, self.numbering.current(), command, now);
-        self.timer.start(group, &self.route, is_read, self.transfer.retransmit_at(), now);
+        self.transfer.start(group, &self.route, command, now);
+        self.timer.start(group, is_read, self.transfer.retransmit_at(), now);
         self.write_request(group, now);
         self.restart_discovery(group, now);
         if !self.route.is_local() && self.transfer.upload().is_none() {
@@ -418,7 +435,6 @@ impl<C> Session<C> {
     fn resend_in_new_session(&mut self, group: &Group, now: Instant) -> Step {
         self.numbering.restart(random_id());
         self.numbering.advance(RequestKind::Write, group.first_request.get());
-        self.transfer.renumber(group, self.numbering.current());
         self.attempts.restart();
         self.resend(group, now)
     }
@@ -445,14 +461,14 @@ impl<C> Session<C> {
         }
         let attempt = self.attempts.next_attempt();
         if self.transfer.write_request(group, &self.route, self.numbering.current(), attempt) {
-            self.attempts.on_sent(self.route.stays_in_process());
+            self.attempts.on_sent(self.route.is_local());
         }
     }
 
     /// Releases the state of the current request.
     fn end(&mut self) {
         (self.is_busy, self.discovery) = (false, None);
-        self.transfer.end(&self.route);
+        self.transfer.end();
         self.route.end();
         self.timer.cancel_probe();
     }
@@ -477,9 +493,9 @@ impl<C> Session<C> {
         if self.discovery.as_ref().is_none_or(|discovery| now < discovery.due()) {
             return false;
         }
-        let (id, local) = (self.id(), self.route.local);
+        let id = self.id();
         self.follow_hint(group, now)
-            || self.discovery.as_mut().is_some_and(|discovery| discovery.write_query(group, id, local, now))
+            || self.discovery.as_mut().is_some_and(|discovery| discovery.write_query(group, id, now))
     }
 
     fn hinted_leader(&self, group: &Group) -> Option<usize> {

@@ -6,6 +6,8 @@
 //! | log | one fragment per op; the last op executes the command | [`Partial`] |
 //! | leader to client | the leader buffers the result, and the client pulls windows of it | [`Results`] |
 //!
+//! Commands and results of clients in the leader's process travel whole.
+//!
 //! The fast path is not involved. An op never spans packets, so an ack still covers the whole op (F9), and no
 //! op waits for another to be acknowledged.
 
@@ -28,6 +30,9 @@ pub(crate) use crate::wire::message::checksum;
 pub const COMMAND_BYTES_MAX: usize = (1 << 20) + 64 * 1024;
 /// Longest result of a read: two such values plus overhead.
 pub(crate) const RESULT_BYTES_MAX: usize = (2 << 20) + 64 * 1024;
+
+/// Longer commands and results wait for memory apart from shorter ones, so that they cannot starve those.
+pub(crate) const SHORT_ENTRY_BYTES: usize = 64 << 10;
 
 /// Returns the longest command, given the fragment size and the window. A command may use half of the window,
 /// so that other requests cannot starve it.

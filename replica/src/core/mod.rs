@@ -77,6 +77,7 @@ pub(crate) use membership::{ChangeProgress, ChangeRejection, WaitReason};
 pub(crate) use meta::{ReplicaMeta, is_replacement};
 pub(crate) use normal::{LogClaim, SpaceStatus};
 pub(crate) use read::CacheFill;
+pub(crate) use sessions::NODE;
 pub use start::{StartError, StoredState};
 pub(crate) use state_record::StateRecord;
 

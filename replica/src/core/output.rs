@@ -9,6 +9,9 @@ use bytes::{Buf, BytesMut};
 use super::action::Action;
 use super::log::LogEntry;
 
+/// An empty buffer for replies keeps at most this much memory. Long results for the node's own calls can pile up during a save.
+const RETAINED_BYTES: usize = 16 << 20;
+
 #[derive(Debug)]
 enum Item {
     Action(Action),
@@ -72,6 +75,7 @@ impl Output {
             send(to, &mut self.reply_lengths.range(..count).map_while(|length| rest.split_off(..*length)));
         match self.reply_lengths.drain(..count).sum() {
             bytes if bytes < self.replies.len() => self.replies.advance(bytes),
+            _ if self.replies.capacity() > RETAINED_BYTES => self.replies = BytesMut::new(),
             _ => self.replies.clear(),
         }
         self.items.pop_front();

@@ -335,9 +335,9 @@ impl Driver {
 
     fn poll_local(&mut self) {
         let Some(local) = &mut self.local else { return };
-        let (requests, packets) = local.poll(&mut self.replica, self.timer.start_ns);
-        self.endpoint.count_events(requests + packets);
-        if packets > 0 {
+        let (requests, messages) = local.poll(&mut self.replica, self.timer.start_ns);
+        self.endpoint.count_events(requests + messages);
+        if messages > 0 {
             self.serve_reads();
         }
     }
@@ -346,20 +346,20 @@ impl Driver {
         self.local.as_ref()?.calls.as_deref().map(lock)
     }
 
-    /// Sends the packets of the node's own sessions.
+    /// Sends the requests of the node's own sessions.
     fn send_calls(&mut self) -> Result<(), DriverError> {
-        let Some(outgoing) = self.calls().and_then(|mut calls| calls.take_outgoing()) else { return Ok(()) };
-        let (now, me) = (self.endpoint.now_ns(), self.replica.config().me.index());
+        let Some(local) = &mut self.local else { return Ok(()) };
+        let outgoing = local.take_outgoing();
+        if local.has_own_messages() {
+            local.deliver_own_messages(&mut self.replica, self.endpoint.now_ns());
+            self.serve_reads();
+        }
+        let Some(outgoing) = outgoing else { return Ok(()) };
         for (member, payload) in outgoing.iter() {
-            if member == me {
-                local::deliver(&mut self.replica, now, local::NODE, payload);
-            } else if self.forwarding_targets().contains(ReplicaId(member as u8)) {
+            if self.forwarding_targets().contains(ReplicaId(member as u8)) {
                 let forward = |endpoint: &mut Endpoint, to| endpoint.send_client_messages(to, [payload]);
                 send_with(&mut self.endpoint, &mut self.events, ReplicaId(member as u8), forward)?;
             }
-        }
-        if outgoing.iter().any(|(member, _)| member == me) {
-            self.serve_reads();
         }
         self.calls().expect("the packets came from these calls").recycle(outgoing);
         Ok(())
@@ -492,7 +492,7 @@ impl Driver {
     fn send(&mut self) -> Result<(), DriverError> {
         self.endpoint.flush()?;
         self.persistence.start_writing(&self.replica, self.timer.start_ns);
-        self.timer.on_flush(&self.endpoint, &self.replica, !self.unflushed_broadcasts.is_empty());
+        self.timer.on_flush(&self.endpoint, &mut self.replica, !self.unflushed_broadcasts.is_empty());
         while let Some(op) = self.unflushed_broadcasts.pop() {
             let missed = self.endpoint.take_missed(op);
             if !missed.is_empty() {

@@ -1,32 +1,32 @@
 //! The local transport: clients in a replica's process reach it through its submission queue, without a network.
 //!
 //! The calls of a [`Node`](crate::Node) submit whole requests. A server that runs its own sessions, as the
-//! Redis front end does, submits their packets through a [`LocalClient`], which behaves like a UDP socket: a
-//! full queue drops packets, and the session retries.
+//! Redis front end does, submits their messages through a [`LocalClient`], which behaves like a UDP socket: a
+//! full queue drops messages, and the session retries.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use electrode::internal::abi::HEADER_BYTES;
 use electrode::internal::clock::yield_was_contended;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::client::packets::Packets;
 use crate::client::queue::Queue;
+use crate::client::session::LocalMessage;
 use crate::util::lock;
 
-/// The queue's size limit, enough for the largest windows of a thousand clients.
+/// The queue's size limit. It keeps the commands of abandoned requests from piling up while the driver is stuck.
 const BYTES_MAX: usize = 64 << 20;
-/// This many queued packets make a full batch, so the replica is woken without waiting for more.
+/// This many queued messages make a full batch, so the replica is woken without waiting for more.
 const FULL_BATCH: usize = 64;
 /// With at most this many requests in flight, clients busy-poll for the responses.
 const LIGHT_LOAD_MAX: usize = 2;
 /// The number of polls between two CPU yields. A yield costs about as much as a poll.
 const POLLS_PER_YIELD: usize = 8;
-/// A client that sent this many packets in a row does not wait to batch with others.
+/// A client that sent this many messages in a row does not wait to batch with others.
 const SOLE_CLIENT_THRESHOLD: usize = 8;
 
 /// The clients' end of the transport.
@@ -44,7 +44,7 @@ struct Shared {
     was_rung: AtomicBool,
     volumes_full: AtomicBool,
     protocol_version: AtomicU8,
-    /// The number of datagrams that all clients have sent.
+    /// The number of messages that all clients have sent.
     sent: AtomicUsize,
 }
 
@@ -130,12 +130,12 @@ impl LocalTransport {
         self.0.was_rung.load(Ordering::Relaxed) && self.0.was_rung.swap(false, Ordering::Relaxed)
     }
 
-    /// Makes the replica process the queued packets: inline if it is a parked leader, otherwise by waking it.
+    /// Makes the replica process the queued messages: inline if it is a parked leader, otherwise by waking it.
     ///
     /// Call this when all clients are waiting, so that their requests are batched. With tokio, that is when a
     /// current-thread runtime parks.
     pub fn ring(&self) {
-        let sent = self.0.queue.pending().packets.count();
+        let sent = self.0.queue.pending().messages.len();
         if sent == 0 {
             return;
         }
@@ -178,7 +178,7 @@ impl LocalTransport {
 
     /// Keeps the runtime awake for the next request under light load.
     async fn poll_for_more<F: Future>(&self, yield_now: fn() -> F) {
-        if !self.0.queue.pending().packets.is_empty() {
+        if !self.0.queue.pending().messages.is_empty() {
             yield_now().await;
             return self.ring();
         }
@@ -208,9 +208,9 @@ pub struct LocalClient {
     transport: LocalTransport,
     slot: usize,
     replies: UnboundedReceiver<Vec<u8>>,
-    /// The transport-wide sequence number of this client's last packet.
+    /// The transport-wide sequence number of this client's last message.
     last_sequence: usize,
-    /// The number of packets that this client has sent since another client last sent one.
+    /// The number of messages that this client has sent since another client last sent one.
     consecutive: usize,
 }
 
@@ -225,18 +225,18 @@ impl LocalClient {
         self.transport.0.protocol_version.load(Ordering::Relaxed)
     }
 
-    /// Queues a session's datagram for the member, which processes it by the next [`LocalTransport::ring`] at the latest.
-    pub fn send(&mut self, datagram: &[u8]) {
+    /// Queues a session's message for the member, which processes it by the next [`LocalTransport::ring`] at the latest.
+    pub fn send(&mut self, message: LocalMessage) {
         let LocalTransport(shared) = &self.transport;
         let before = shared.sent.fetch_add(1, Ordering::Relaxed);
         self.consecutive = if before == self.last_sequence { self.consecutive + 1 } else { 0 };
         self.last_sequence = before + 1;
         let mut pending = shared.queue.pending();
-        let requests = &mut pending.packets;
-        if requests.bytes() <= BYTES_MAX {
-            requests.push(self.slot, &datagram[HEADER_BYTES..]);
+        if pending.message_bytes <= BYTES_MAX {
+            pending.message_bytes += message.bytes();
+            pending.messages.push((self.slot, message));
         }
-        let is_full_batch = requests.count().is_multiple_of(FULL_BATCH);
+        let is_full_batch = pending.messages.len().is_multiple_of(FULL_BATCH);
         drop(pending);
         if is_full_batch {
             shared.queue.doorbell.ring();
@@ -283,14 +283,20 @@ impl Drop for LocalClient {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::driver::local::{Local, NODE, address_of};
+    use crate::core::NODE;
+    use crate::node::driver::local::{Local, address_of};
 
     fn take(local: &mut Local) -> Vec<(std::net::SocketAddr, Vec<u8>)> {
-        local.consumer.take().1.iter().map(|(slot, packet)| (address_of(slot), packet.to_vec())).collect()
+        let command = |message| match message {
+            LocalMessage::Request { command, .. } => command.to_vec(),
+            other => panic!("{other:?}"),
+        };
+        local.consumer.take().1.map(|(slot, message)| (address_of(slot), command(message))).collect()
     }
 
-    fn datagram(payload: &[u8]) -> Vec<u8> {
-        [&[0; HEADER_BYTES], payload].concat()
+    fn request(command: &[u8]) -> LocalMessage {
+        let command = command.to_vec().into();
+        LocalMessage::Request { client: 1, request: 1, attempt: 1, command, conditions: None }
     }
 
     #[test]
@@ -299,7 +305,7 @@ mod tests {
         let transport = local.transport.clone();
         let mut slots = [(); 3].map(|()| transport.connect());
         for (slot, client) in slots.iter_mut().enumerate() {
-            client.send(&datagram(&[slot as u8]));
+            client.send(request(&[slot as u8]));
         }
         assert!(!local.consumer.park());
         local.consumer.unpark();
@@ -337,8 +343,8 @@ mod tests {
         });
         let [mut first, mut second] = [transport.connect(), transport.connect()];
         let ping = |client: &mut LocalClient| {
-            transport.0.queue.pending().packets.clear();
-            client.send(&datagram(b"ping"));
+            transport.0.queue.pending().messages.clear();
+            client.send(request(b"ping"));
             client.try_receive_inline()
         };
         assert!((1..SOLE_CLIENT_THRESHOLD).all(|_| ping(&mut first).is_none()));
@@ -372,9 +378,10 @@ mod tests {
     fn queue_is_bounded() {
         let local = Local::new(1).unwrap();
         let mut client = local.transport.connect();
-        let datagram = datagram(&[0; 1 << 20]);
-        (0..100).for_each(|_| client.send(&datagram));
-        let queued = local.transport.0.queue.pending().packets.bytes();
+        let request = request(&[0; 1 << 20]);
+        (0..100).for_each(|_| client.send(request.clone()));
+        let queued =
+            local.transport.0.queue.pending().messages.iter().map(|(_, message)| message.bytes()).sum();
         assert!((BYTES_MAX..BYTES_MAX + (2 << 20)).contains(&queued), "{queued}");
     }
 }

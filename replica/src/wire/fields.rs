@@ -101,6 +101,20 @@ pub(super) fn encode_length(what: &'static str, bytes: &[u8]) -> Result<U16, Mes
     }
 }
 
+/// Returns the length field of a result. The largest value also stands for any longer result, which no datagram can hold
+/// and only a client in the leader's process receives.
+pub(super) fn saturated_length(bytes: &[u8]) -> U16 {
+    u16::try_from(bytes.len()).unwrap_or(u16::MAX).into()
+}
+
+pub(super) fn check_saturated_length(
+    what: &'static str,
+    declared: u16,
+    rest: &[u8],
+) -> Result<(), MessageError> {
+    check_length(what, declared, &rest[..rest.len().min(u16::MAX.into())])
+}
+
 pub(super) fn check_length(what: &'static str, declared: u16, rest: &[u8]) -> Result<(), MessageError> {
     let declared = usize::from(declared);
     if declared == rest.len() {

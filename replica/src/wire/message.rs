@@ -42,11 +42,12 @@ mod tests;
 
 use super::beacon::Beacon;
 pub use super::fields::MessageError;
-use super::fields::{check_length, check_reserved, encode_length, is_zero, split};
+use super::fields::{
+    check_length, check_reserved, check_saturated_length, encode_length, is_zero, saturated_length, split,
+};
 use super::recovery::{self, Datagram, RecoveryRequest, RecoveryStatus};
 pub use change_reply::{ADMIN_DATAGRAM_BYTES, ChangeReply, ChangeStatus};
 pub use conditional::{Conditions, Write};
-pub(crate) use fragment::LOCAL_PACKET_BYTES_MAX;
 pub use fragment::{
     FRAGMENT_HEADER_BYTES, Fragment, FragmentAck, WINDOW_FRAGMENTS, checksum, window, window_end,
 };
@@ -177,13 +178,6 @@ impl<'a> ClientRequest<'a> {
         Ok(Self { client, request, attempt: header.attempt.get(), command })
     }
 
-    /// Overwrites the attempt number of an encoded request.
-    pub fn set_attempt(datagram: &mut [u8], attempt: u16) {
-        if let Ok((header, _)) = RequestHeader::mut_from_prefix(datagram) {
-            header.attempt = attempt.into();
-        }
-    }
-
     /// Appends the datagram to `out`.
     pub fn encode(&self, out: &mut impl BufMut) -> Result<(), MessageError> {
         let header = RequestHeader {
@@ -267,7 +261,7 @@ impl<'a> ClientReply<'a> {
         let what = "client reply";
         let (header, result) = split::<ReplyHeader>(what, bytes)?;
         check_reserved(what, header.reserved0 == 0)?;
-        check_length(what, header.result_bytes.get(), result)?;
+        check_saturated_length(what, header.result_bytes.get(), result)?;
         Ok(Self {
             status: ReplyStatus::from_wire(header.status)?,
             leader: ReplicaId(header.leader),
@@ -310,9 +304,13 @@ impl<'a> ClientReply<'a> {
 
     /// Encodes the body of a `Large` reply.
     pub fn describe_large(result: &[u8]) -> [u8; 12] {
+        Self::describe_large_with(result.len(), checksum(result))
+    }
+
+    pub(crate) fn describe_large_with(bytes: usize, checksum: u64) -> [u8; 12] {
         let mut description = [0; 12];
-        description[..4].copy_from_slice(&(result.len() as u32).to_le_bytes());
-        description[4..].copy_from_slice(&checksum(result).to_le_bytes());
+        description[..4].copy_from_slice(&(bytes as u32).to_le_bytes());
+        description[4..].copy_from_slice(&checksum.to_le_bytes());
         description
     }
 
@@ -322,16 +320,13 @@ impl<'a> ClientReply<'a> {
     }
 
     /// Appends the datagram to `out`.
-    ///
-    /// # Panics
-    /// Panics if the result exceeds 65535 bytes.
     pub fn encode(&self, out: &mut impl BufMut) {
         let header = ReplyHeader {
             tag: TAG_CLIENT_REPLY,
             status: self.status as u8,
             leader: self.leader.0,
             reserved0: 0,
-            result_bytes: encode_length("result", self.result).expect("results are bounded by commands"),
+            result_bytes: saturated_length(self.result),
             attempt: self.attempt.into(),
             view: self.view.0.into(),
             client: self.client.into(),
@@ -351,7 +346,7 @@ pub enum Packet<'a> {
     Reply(ClientReply<'a>),
     /// A fragment of a command (to the leader) or of a result (to the client).
     Fragment(Fragment<'a>),
-    /// An ack for the fragments of a command (to the client) or of a result (to the leader).
+    /// Client to leader: an ack for the fragments of a result.
     FragmentAck(FragmentAck),
     /// Client to any member: requests a snapshot chunk.
     SnapshotRequest(SnapshotRequest),

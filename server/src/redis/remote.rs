@@ -321,9 +321,9 @@ impl Remote {
                     continue;
                 }
                 Step::Send => {
-                    match in_process {
-                        Some((member, transport)) if *member == session.target() => {
-                            session.packets().for_each(|packet| transport.send(packet));
+                    match in_process.as_mut().zip(session.local_message(group, None)) {
+                        Some(((_, transport), message)) => {
+                            transport.send(message);
                             if let Some(reply) = transport.try_receive_inline()
                                 && let Ok(packet) = Packet::parse(&reply)
                             {

@@ -79,16 +79,8 @@ impl Credential {
         *lock(self.0.get_or_init(|| Mutex::new(protection()))) = protection();
     }
 
-    pub(crate) fn exists(&self) -> bool {
-        self.0.get().is_some()
-    }
-
-    pub(crate) fn encrypts(&self) -> bool {
-        self.0.get().is_some_and(|protection| lock(protection).cipher.is_some())
-    }
-
-    /// Authenticates or encrypts a plaintext datagram in place. One that stays in this process is not encrypted.
-    pub(crate) fn seal(&self, datagram: &mut [u8], is_local: bool) {
+    /// Authenticates or encrypts a plaintext datagram in place.
+    pub(crate) fn seal(&self, datagram: &mut [u8]) {
         let Some((protection, (header, payload))) = self.0.get().zip(Header::mut_from_prefix(datagram).ok())
         else {
             return;
@@ -97,7 +89,6 @@ impl Credential {
         protection.follow_file();
         match &mut protection.cipher {
             None => protection.key.seal(header, payload),
-            Some(_) if is_local => {}
             Some(cipher) => cipher.encrypt_message(header, payload),
         }
     }

@@ -73,13 +73,7 @@ impl Discovery {
     }
 
     /// Encodes the next query. Returns `false` if another sweep has started too recently.
-    pub(crate) fn write_query(
-        &mut self,
-        group: &Group,
-        session: u64,
-        local: Option<usize>,
-        now: Instant,
-    ) -> bool {
+    pub(crate) fn write_query(&mut self, group: &Group, session: u64, now: Instant) -> bool {
         let (members, next_at) = (group.members().len(), now + group.retry() / SWEEPS_PER_RETRY);
         if self.remaining.is_empty() {
             let mut sweeps = group.sweeps();
@@ -92,8 +86,8 @@ impl Discovery {
         let member = self.remaining.iter().last().unwrap_or(ReplicaId(0));
         self.remaining = self.remaining.without(member);
         self.due = if self.remaining.is_empty() { next_at } else { now };
-        let (mut datagram, is_local) = (Vec::new(), local == Some(member.index()));
-        group.append(&mut datagram, is_local, |out| FragmentAck::leader_query(session, members).encode(out));
+        let mut datagram = Vec::new();
+        group.append(&mut datagram, |out| FragmentAck::leader_query(session, members).encode(out));
         self.query = Some((member.index(), datagram));
         true
     }

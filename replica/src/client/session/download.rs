@@ -24,7 +24,7 @@ pub(super) struct Prefix {
 pub(super) struct Download {
     total_bytes: usize,
     checksum: u64,
-    /// The network path, or `None` if the leader is in this process.
+    /// The network path, or `None` if the leader is in this process. It then sends the result whole, and has no checksum.
     path: Option<Path>,
     /// Whether the leader accepts requests for fewer than `WINDOW_FRAGMENTS` fragments.
     has_short_blocks: bool,
@@ -93,20 +93,15 @@ impl Download {
         if fragment.total_bytes as usize != self.total_bytes
             || range.end > self.total_bytes
             || range.is_empty()
+            || self.path.is_none() && range.len() < self.total_bytes
         {
             return false;
         }
         // `asks` marks the last fragment of a block. Any other fragment shows the leader's full fragment length.
-        if self.flow.is_none() && !fragment.asks {
-            let rest = self.result.len()..self.total_bytes;
-            let mut flow = match self.path {
-                Some(path) => Flow::on_path(group, path, rest, self.requested_at),
-                None => Flow::new(group, rest, self.requested_at),
-            };
+        if let Some(path) = self.path.filter(|_| self.flow.is_none() && !fragment.asks) {
+            let mut flow = Flow::on_path(group, path, self.result.len()..self.total_bytes, self.requested_at);
             (self.has_short_blocks, self.reservation) = (fragment.attempt == FragmentAck::SHORT_BLOCKS, None);
-            if let Some(path) = self.path {
-                group.paths().entry(path).or_default().has_short_blocks = self.has_short_blocks;
-            }
+            group.paths().entry(path).or_default().has_short_blocks = self.has_short_blocks;
             // The first block has been requested already.
             flow.next_block(group, self.first_block, range.len(), self.requested_at);
             self.flow = Some((flow, range.len()));
@@ -175,7 +170,7 @@ impl Download {
         out.clear();
         for (offset, fragments) in self.requests.drain(..) {
             let message = FragmentAck::for_block(client, request, offset, fragments);
-            out.push_with(0, |out| group.append(out, self.path.is_none(), |out| message.encode(out)));
+            out.push_with(0, |out| group.append(out, |out| message.encode(out)));
         }
     }
 
@@ -190,7 +185,7 @@ impl Download {
 
     /// Returns the result, or `None` on a checksum mismatch, as when the fragments came from two executions of the read.
     pub(crate) fn into_result(self) -> Option<Vec<u8>> {
-        (large::checksum(&self.result) == self.checksum).then_some(self.result)
+        (self.path.is_none() || large::checksum(&self.result) == self.checksum).then_some(self.result)
     }
 }
 

@@ -55,7 +55,7 @@ pub(super) struct Flow {
     range: Range<usize>,
     shared: Option<(Path, Arc<()>)>,
     /// When a block was last sent or delivered.
-    pub active_at: Instant,
+    active_at: Instant,
     /// A lower bound on the retransmission timeout, needed because early losses leave the requester without
     /// an RTT sample. `None` until the first response.
     timeout_min: Option<Duration>,

@@ -133,10 +133,6 @@ impl Group {
         Self { key: other.key.clone(), ..self }
     }
 
-    pub(super) fn encrypts(&self) -> bool {
-        self.key.encrypts()
-    }
-
     /// Removes the key, for sessions whose payloads the caller frames and seals itself.
     pub(crate) fn without_key(self) -> Self {
         Self { key: Credential::default(), ..self }
@@ -280,22 +276,18 @@ impl Group {
     /// Writes a datagram into `out`: header, then what `body` appends.
     pub(crate) fn encode(&self, out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
         out.clear();
-        self.append(out, false, body);
+        self.append(out, body);
     }
 
-    /// Appends a datagram to `out`. If `is_local`, the datagram stays in this process and is not encrypted.
-    pub(super) fn append(&self, out: &mut Vec<u8>, is_local: bool, body: impl FnOnce(&mut Vec<u8>)) {
-        self.key.seal(self.append_unsealed(out, body), is_local);
-    }
-
-    fn append_unsealed<'a>(&self, out: &'a mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) -> &'a mut [u8] {
+    /// Appends a datagram to `out`.
+    pub(super) fn append(&self, out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
         let start = out.len();
         out.resize(start + HEADER_BYTES, 0);
         body(out);
         let payload_bytes = (out.len() - start - HEADER_BYTES) as u16;
         let header = self.origin.message(View(0), ReplicaSet::EMPTY, payload_bytes);
         out[start..start + HEADER_BYTES].copy_from_slice(header.as_bytes());
-        &mut out[start..]
+        self.key.seal(&mut out[start..]);
     }
 
     /// Writes the datagram of a payload into `out`.
@@ -317,27 +309,9 @@ impl Group {
         }
     }
 
-    /// Writes a request's datagram into `out`. The command must have passed [`Self::check`].
+    /// Writes a request's datagram into `out`. The command must fit a datagram.
     pub fn encode_request(&self, request: &ClientRequest<'_>, out: &mut Vec<u8>) {
-        self.prepare_request(request, out);
-        self.key.seal(out, false);
-    }
-
-    /// Like [`Self::encode_request`], but leaves authentication and encryption to [`Self::seal_copy`].
-    pub(super) fn prepare_request(&self, request: &ClientRequest<'_>, out: &mut Vec<u8>) {
-        out.clear();
-        self.append_unsealed(out, |out| {
-            request.encode(out).expect("a checked command is shorter than 64 KiB");
-        });
-    }
-
-    /// Writes an authenticated or encrypted copy of a datagram into `out`, if there is a key.
-    pub(super) fn seal_copy(&self, datagram: &[u8], is_local: bool, out: &mut Vec<u8>) {
-        out.clear();
-        if self.key.exists() {
-            datagram.clone_into(out);
-            self.key.seal(out, is_local);
-        }
+        self.encode(out, |out| request.encode(out).expect("the command is shorter than 64 KiB"));
     }
 
     /// Writes a status request into `out`. It is padded to the maximum size, because the reply may not be longer.

@@ -16,14 +16,10 @@ impl<C> Session<C> {
     pub fn on_packet(&mut self, group: &Group, packet: &Packet<'_>, now: Instant) -> Step {
         match packet {
             Packet::Reply(reply) => self.on_reply(group, reply, now),
-            // A cumulative ack: the member has received `have` bytes of the command.
-            Packet::FragmentAck(ack) if self.is_current(ack.client, ack.request) => {
-                self.on_ack(group, None, &Sack { received: ack.have, ..Sack::default() }, now)
-            }
             // A fragment of a large result, or a selective ack in the same format.
             Packet::Fragment(fragment) if self.is_current(fragment.client, fragment.request) => {
                 match Sack::parse(fragment) {
-                    Some((sender, sack)) => self.on_ack(group, Some(sender.index()), &sack, now),
+                    Some((sender, sack)) => self.on_ack(group, sender.index(), &sack, now),
                     None => self.on_fragment(group, fragment, now),
                 }
             }
@@ -124,10 +120,14 @@ impl<C> Session<C> {
         self.wait()
     }
 
-    /// Handles an ack for uploaded fragments. `sender` is `None` unless the ack is selective.
-    pub(super) fn on_ack(&mut self, group: &Group, sender: Option<usize>, sack: &Sack, now: Instant) -> Step {
+    /// Handles an ack for uploaded fragments.
+    pub(super) fn on_ack(&mut self, group: &Group, member: usize, sack: &Sack, now: Instant) -> Step {
         let target = self.route.target();
-        let member = sender.unwrap_or(target);
+        if self.route.is_local() && member == target && self.attempts.has_response {
+            // The leader had no room for the command, and now admits it.
+            self.timer.reset_backoff();
+            return self.resend(group, now);
+        }
         let Some(upload) = self.transfer.active_upload().filter(|upload| upload.expects(member, target))
         else {
             return self.wait();
@@ -137,15 +137,8 @@ impl<C> Session<C> {
         }
         self.attempts.has_response = true;
         self.route.set_target(member);
-        // Without selective acks, only the retry timer recovers lost fragments, so update its interval from every round trip.
-        let sent_at = upload.active_at().filter(|_| sender.is_none() && self.timer.tries() == 1);
-        match upload.on_ack(group, member, sack, sender.is_some(), now) {
-            Progress::Cumulative => {
-                if let Some(at) = sent_at {
-                    self.timer.set_round_trip(group, now - at);
-                }
-                self.on_progress(group, now);
-            }
+        match upload.on_ack(group, member, sack, now) {
+            Progress::Cumulative => self.on_progress(group, now),
             // Do not reset the retry count: the short last fragment also gets through a path MTU black hole,
             // which the count must detect.
             Progress::Selective => self.timer.postpone(group, now),

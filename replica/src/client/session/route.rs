@@ -10,10 +10,8 @@ pub(super) struct Route {
     /// The presumed leader, saved while a read goes to [another member](Group::reading_at). It becomes the
     /// target again when the read ends, unless the read was redirected.
     saved_target: Option<usize>,
-    /// The member in this process, set only if it accepts this session's packets unencrypted and longer than a datagram.
+    /// The member in this process.
     pub local: Option<usize>,
-    /// The member in this process, set instead of `local` if it needs ordinary datagrams.
-    pub in_process: Option<usize>,
     first_sent_to: usize,
     last_sent_to: usize,
     /// The redirects since the last progress or the last new view.
@@ -41,10 +39,6 @@ impl Route {
 
     pub(crate) fn is_local(&self) -> bool {
         self.local == Some(self.target)
-    }
-
-    pub(crate) fn stays_in_process(&self) -> bool {
-        self.is_local() || self.in_process == Some(self.target)
     }
 
     /// Sets the target of this request and of later ones.

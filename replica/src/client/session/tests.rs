@@ -3,7 +3,8 @@
 use super::transfer::MIN_MTU_REQUESTS;
 use super::*;
 use crate::wire::cancellation::Cancellation;
-use crate::wire::message::{ClientReply, ClientRequest, Fragment, FragmentAck, READ, ReplyStatus};
+use crate::wire::message::Sack;
+use crate::wire::message::{ClientReply, ClientRequest, Fragment, READ, ReplyStatus};
 use electrode::internal::abi::HEADER_BYTES;
 use electrode::types::{ReplicaId, View};
 use std::net::SocketAddr;
@@ -33,8 +34,23 @@ fn attempt(datagram: &[u8]) -> u16 {
 /// Returns the current datagram with its attempt number reset to 1.
 fn as_first_attempt(session: &Session) -> Vec<u8> {
     let mut copy = packet(session).to_vec();
-    ClientRequest::set_attempt(&mut copy[HEADER_BYTES..], 1);
+    let Ok(Packet::Request(request)) = Packet::parse(&packet(session)[HEADER_BYTES..]) else { panic!() };
+    copy.truncate(HEADER_BYTES);
+    ClientRequest { attempt: 1, ..request }.encode(&mut copy).unwrap();
     copy
+}
+
+/// Delivers the target's ack for the first `received` bytes of a command.
+fn acknowledge(group: &Group, session: &mut Session, received: usize, now: Instant) -> Step {
+    session.on_ack(group, session.target(), &Sack { received: received as u32, ..Sack::default() }, now)
+}
+
+/// Returns the attempt number and the length of the command that the member in this process gets.
+fn local_request(group: &Group, session: &Session) -> Option<(u16, usize)> {
+    match session.local_message(group, None)? {
+        LocalMessage::Request { attempt, command, .. } => Some((attempt, command.len())),
+        other => panic!("{other:?}"),
+    }
 }
 
 fn packet(session: &Session) -> &[u8] {
@@ -67,16 +83,27 @@ fn reply_to(session: &Session, request: u64, status: ReplyStatus, leader: u8) ->
 fn busy_local_leader_does_not_cause_network_upload() {
     let (group, mut session) = (group(), Session::<()>::new(0).with_local_member(0));
     session.begin_as(&group, RequestKind::Write, &[7; 100_000], Instant::now());
-    assert!(session.bytes() > 100_000, "the whole command is sent at once");
+    assert_eq!(local_request(&group, &session), Some((1, 100_000)));
     for target in [0, 1, 1, 2] {
         assert_eq!(session.on_time(&group, session.resend_at()), Step::Send);
         assert!(session.target() == target && session.bytes() < 200);
     }
-    // Member 2 has become the leader, and acknowledges the upload's one-byte probe. `Have` is a fragment ack,
-    // and `have` the number of bytes received.
-    let ack = Packet::FragmentAck(FragmentAck { client: session.id(), request: 1, have: 0 });
-    assert_eq!(session.on_packet(&group, &ack, session.started()), Step::Send);
+    // Member 2 has become the leader, and acknowledges the upload's one-byte probe.
+    let now = session.started();
+    assert_eq!(acknowledge(&group, &mut session, 0, now), Step::Send);
     assert!(session.packets().count() > 1 && session.packets().all(|packet| packet.len() < 1500));
+}
+
+#[test]
+fn refused_local_command_is_repeated_once_at_its_turn() {
+    let (group, mut session, now) = (group(), Session::<()>::new(0).with_local_member(0), Instant::now());
+    session.begin_as(&group, RequestKind::Write, &[7; 100_000], now);
+    let refusal =
+        ClientReply { result: ClientReply::BUSY, ..reply_to(&session, 1, ReplyStatus::TryAgain, 0) };
+    session.on_reply(&group, &refusal, now);
+    assert_eq!(acknowledge(&group, &mut session, 0, now), Step::Send);
+    assert_eq!(local_request(&group, &session), Some((2, 100_000)));
+    assert!(matches!(acknowledge(&group, &mut session, 0, now), Step::Wait(_)));
 }
 
 #[test]
@@ -437,8 +464,7 @@ fn timeouts_fall_back_to_minimum_mtu_temporarily() {
         now = session.resend_at();
         assert!(!matches!(session.on_time(&group, now), Step::Failed(_)), "no fallback before the timeout");
     }
-    let ack = FragmentAck { client: session.id(), request: session.request(), have: 0 };
-    assert_eq!(session.on_packet(&group, &Packet::FragmentAck(ack), now), Step::Send);
+    assert_eq!(acknowledge(&group, &mut session, 0, now), Step::Send);
     assert!(session.packets().count() > 1 && longest(&session) <= short, "every fragment is short");
     let number = 1
         + (0..MIN_MTU_REQUESTS + 1)
@@ -460,11 +486,10 @@ fn lost_long_fragments_fall_back_to_minimum_mtu() {
     let (group, mut session, mut now) = (group(), Session::<()>::new(0), Instant::now());
     session.begin_as(&group, RequestKind::Write, &[7; 3000], now);
     while session.packets().any(|packet| packet.len() > HEADER_BYTES + group.payload_bytes(true)) {
-        let ack = FragmentAck { client: session.id(), request: session.request(), have: 0 };
-        assert!(matches!(session.on_packet(&group, &Packet::FragmentAck(ack), now), Step::Wait(_)));
+        assert!(matches!(acknowledge(&group, &mut session, 0, now), Step::Wait(_)));
         now = session.resend_at();
         assert_eq!(session.on_time(&group, now), Step::Send, "no fallback before the timeout");
-        assert_eq!(session.on_packet(&group, &Packet::FragmentAck(ack), now), Step::Send, "the probe's ack");
+        assert_eq!(acknowledge(&group, &mut session, 0, now), Step::Send, "the probe's ack");
     }
 }
 
@@ -490,7 +515,7 @@ fn plaintext_for_the_local_member_never_goes_to_another() {
     for bytes in [16, 4000, 40_000] {
         let mut session = Session::<()>::new(0).with_local_member(0);
         session.begin_as(&group, RequestKind::Write, &vec![7; bytes], now);
-        assert!(has_plaintext(&session));
+        assert_eq!((local_request(&group, &session), session.packets().count()), (Some((1, bytes)), 0));
         session.set_target(1);
         assert!(!has_plaintext(&session));
         assert!(session.redirect(&group, 1, now) && !has_plaintext(&session));

@@ -96,18 +96,13 @@ impl RetryTimer {
     pub(crate) fn start(
         &mut self,
         group: &Group,
-        route: &Route,
         is_read: bool,
         retransmit_at: Option<Instant>,
         now: Instant,
     ) {
         (self.started, self.waiting_since, self.is_read, self.tries) = (now, Some(now), is_read, 1);
         self.rerouted_at = None;
-        self.base_interval = if route.is_local() {
-            group.retry()
-        } else {
-            self.response_times[usize::from(is_read)].retry_interval(group)
-        };
+        self.base_interval = self.response_times[usize::from(is_read)].retry_interval(group);
         if let Some(at) = retransmit_at {
             // Use the retransmission timeout of the upload's path, which another session may have measured.
             self.base_interval = self.base_interval.max(clamp_interval(group, (at - now) * 2));
@@ -172,13 +167,13 @@ impl RetryTimer {
         self.interval = (self.interval * 2).min(group.retry() * 8).max(self.base_interval);
     }
 
-    /// Records the first response to a request that crossed the network. Returns when the wait for it began.
+    /// Records the first response to a request. Returns when the wait for it began.
     ///
     /// Time spent on an unreachable member is not sampled. It is a multiple of the retry interval, which
     /// would then grow with every request. The rest of the wait can only shorten the interval, which would
     /// otherwise stay long for as long as reads go to a dead member first.
     pub(crate) fn on_response(&mut self, route: &Route, leader: usize, now: Instant) -> Option<Instant> {
-        let since = self.waiting_since.take().filter(|_| !route.is_local())?;
+        let since = self.waiting_since.take()?;
         let response_time = &mut self.response_times[usize::from(self.is_read)];
         if [leader, route.target()].contains(&route.first_sent_to()) {
             let elapsed = (now - self.started).min(self.base_interval * SAMPLE_INTERVALS_MAX);
@@ -187,10 +182,6 @@ impl RetryTimer {
             response_time.record_if_shorter(now - at);
         }
         Some(since)
-    }
-
-    pub(crate) fn set_round_trip(&mut self, group: &Group, round_trip: Duration) {
-        self.base_interval = clamp_interval(group, round_trip * ROUND_TRIPS_MAX);
     }
 
     /// Restarts the retries after an upload or download has advanced.

@@ -1,49 +1,42 @@
 //! Encodes a session's request into datagrams, and reassembles a large result.
 //!
 //! A command that does not fit a datagram is uploaded in fragments, and cannot be applied until the last one is
-//! sent. A large result is downloaded in blocks. If the leader no longer has it, the session repeats the request.
+//! sent. The member in this process takes every command whole. A large result is downloaded in blocks. If the leader no longer has it, the session repeats the request.
 
 use std::time::Instant;
 
-use electrode::internal::abi::HEADER_BYTES;
+use bytes::Bytes;
 
 use super::download::{Download, Prefix};
 use super::flow::Path;
 use super::route::Route;
 use super::upload::Upload;
-use super::{Group, MIN_MTU_PAYLOAD_BYTES, RequestError};
+use super::{Group, LocalMessage, MIN_MTU_PAYLOAD_BYTES, RequestError};
 use crate::client::packets::Packets;
 use crate::wire::cancellation::Cancellation;
 use crate::wire::message::{
-    ClientRequest, Fragment, LOCAL_PACKET_BYTES_MAX, Packet, WINDOW_FRAGMENTS, fragment_bytes_max,
+    ClientRequest, Conditions, Fragment, FragmentAck, REQUEST_HEADER_BYTES, WINDOW_FRAGMENTS,
+    fragment_bytes_max,
 };
 
-const LOCAL_RETAINED_BYTES: usize = 512 << 10;
 /// The number of requests that use the minimum MTU after a suspected path MTU black hole.
 pub(super) const MIN_MTU_REQUESTS: u32 = 1000;
 
-/// A refused write whose cancellation is not confirmed yet.
-#[derive(Debug)]
-struct Cancelling {
-    refusal: RequestError,
-    datagram: Vec<u8>,
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Transfer {
-    /// The request, if it fits a datagram.
-    packet: Vec<u8>,
-    /// The authenticated or encrypted copy of `packet`. Empty if there is no key.
-    sealed: Vec<u8>,
-    /// The request was left unencrypted for the member in this process, so it must not go to another.
-    must_stay_local: bool,
+    command: Bytes,
+    /// The number of the last transmission.
+    attempt: u16,
+    /// The request if it fits a datagram, or its cancellation.
+    datagram: Vec<u8>,
     /// The next packets of the upload or download.
     burst: Packets,
     upload: Option<Box<Upload>>,
     download: Option<Box<Download>>,
     /// The received bytes of a download that timed out.
     prefix: Option<Box<Prefix>>,
-    cancelling: Option<Box<Cancelling>>,
+    /// Why the write was refused, while its cancellation is not confirmed.
+    cancelling: Option<RequestError>,
     min_mtu_requests: u32,
     /// Bytes that the caller puts in front of each packet of the request.
     pub headroom: usize,
@@ -52,23 +45,13 @@ pub(super) struct Transfer {
 }
 
 impl Transfer {
-    pub(crate) fn start(
-        &mut self,
-        group: &Group,
-        route: &Route,
-        (client, request): (u64, u64),
-        command: &[u8],
-        now: Instant,
-    ) {
-        self.result = Vec::new();
+    pub(crate) fn start(&mut self, group: &Group, route: &Route, command: Bytes, now: Instant) {
+        (self.command, self.result) = (command, Vec::new());
         self.min_mtu_requests = self.min_mtu_requests.saturating_sub(1);
-        let is_local = route.is_local();
-        let payload_bytes = if is_local { LOCAL_PACKET_BYTES_MAX } else { self.payload_bytes(group) };
-        if command.len() <= if is_local { payload_bytes } else { fragment_bytes_max(payload_bytes) } {
-            group.prepare_request(&ClientRequest { client, request, attempt: 0, command }, &mut self.packet);
-        } else {
-            let upload = Upload::new(command, payload_bytes, route.target());
-            self.upload.insert(Box::new(upload)).start(group, !is_local, now);
+        let payload_bytes = self.payload_bytes(group);
+        if !route.is_local() && self.command.len() > fragment_bytes_max(payload_bytes) {
+            let upload = Upload::new(self.command.clone(), payload_bytes, route.target());
+            self.upload.insert(Box::new(upload)).start(group, true, now);
         }
     }
 
@@ -76,31 +59,28 @@ impl Transfer {
         group.payload_bytes(self.min_mtu_requests > 0) - self.headroom
     }
 
-    /// Gives the encoded request a new session ID and number.
-    pub(crate) fn renumber(&mut self, group: &Group, (client, request): (u64, u64)) {
-        if self.upload.is_none()
-            && let Ok(Packet::Request(old)) = Packet::parse(&self.packet[HEADER_BYTES..])
-        {
-            let command = &old.command.to_vec();
-            group.prepare_request(&ClientRequest { client, request, attempt: 0, command }, &mut self.packet);
-        }
-    }
-
     /// Returns the datagrams to send, or only the leader discovery `query` if there is one.
-    pub(crate) fn packets<'a>(
-        &'a self,
-        route: &Route,
-        query: Option<&'a [u8]>,
-    ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let single = query.or_else(|| match &self.cancelling {
-            _ if self.download.is_some() => None,
-            _ if self.must_stay_local && !route.is_local() => Some(&[][..]),
-            Some(cancelling) => Some(&cancelling.datagram[..]),
-            None if self.upload.is_some() => None,
-            None => Some(if self.sealed.is_empty() { &self.packet[..] } else { &self.sealed[..] }),
-        });
+    pub(crate) fn packets<'a>(&'a self, query: Option<&'a [u8]>) -> impl Iterator<Item = &'a [u8]> {
+        let is_single = self.download.is_none() && (self.upload.is_none() || self.is_cancelling());
+        let single = query.or(is_single.then_some(&self.datagram[..]));
         let burst = self.burst.iter().take_while(move |_| single.is_none()).map(|(_, packet)| packet);
         single.filter(|packet| !packet.is_empty()).into_iter().chain(burst)
+    }
+
+    /// Returns what takes the place of [`Self::packets`] for the member in this process.
+    pub(crate) fn local_message(
+        &self,
+        (client, request): (u64, u64),
+        conditions: Option<Conditions>,
+    ) -> LocalMessage {
+        if self.download.is_some() {
+            return LocalMessage::Ask(FragmentAck { client, request, have: 0 });
+        }
+        let (attempt, command) = match self.cancelling {
+            Some(_) => (Cancellation::ATTEMPT, Bytes::new()),
+            None => (self.attempt, self.command.clone()),
+        };
+        LocalMessage::Request { client, request, attempt, command, conditions }
     }
 
     /// Encodes the request's next packets. Returns whether they can complete the command.
@@ -111,24 +91,26 @@ impl Transfer {
         id: (u64, u64),
         attempt: u16,
     ) -> bool {
-        let is_local = route.is_local();
-        self.must_stay_local = is_local && group.encrypts();
-        if let Some(Cancelling { datagram, .. }) = self.cancelling.as_deref_mut() {
-            datagram.clear();
-            group.append(datagram, is_local, |out| Cancellation::request(id.0, id.1).encode(out));
-            return false;
+        let (client, request) = id;
+        self.attempt = attempt;
+        if route.is_local() {
+            self.datagram.clear();
+        } else if self.is_cancelling() {
+            group.encode(&mut self.datagram, |out| Cancellation::request(client, request).encode(out));
+        } else if let Some(upload) = &mut self.upload {
+            return upload.write(group, id, attempt, &mut self.burst);
+        } else {
+            let request = ClientRequest { client, request, attempt, command: &self.command };
+            group.encode_request(&request, &mut self.datagram);
         }
-        if let Some(upload) = &mut self.upload {
-            return upload.write(group, id, attempt, is_local, &mut self.burst);
-        }
-        ClientRequest::set_attempt(&mut self.packet[HEADER_BYTES..], attempt);
-        group.seal_copy(&self.packet, is_local, &mut self.sealed);
-        true
+        !self.is_cancelling()
     }
 
-    /// Prepares to send the request again. It may have been encoded for the local member, in longer packets.
+    /// Prepares to send the request again, whole or in fragments, as its new target needs it.
     pub(crate) fn prepare_retry(&mut self, group: &Group, route: &Route, may_be_applied: bool, now: Instant) {
-        if !route.is_local() {
+        if route.is_local() {
+            self.upload = None;
+        } else {
             self.limit_payload(route, self.payload_bytes(group));
         }
         if let Some(upload) = self.upload.as_mut().filter(|_| self.cancelling.is_none()) {
@@ -138,7 +120,8 @@ impl Transfer {
 
     /// Shortens the datagrams of this request and the next ones, in case the path silently drops long ones.
     pub(crate) fn fall_back_to_min_mtu(&mut self, group: &Group, route: &Route) {
-        if !self.upload().is_some_and(Upload::is_delivered)
+        if !route.is_local()
+            && !self.upload().is_some_and(Upload::is_delivered)
             && self.limit_payload(route, group.payload_bytes(true) - self.headroom)
         {
             self.min_mtu_requests = MIN_MTU_REQUESTS;
@@ -150,10 +133,8 @@ impl Transfer {
         if let Some(upload) = &mut self.upload {
             return upload.limit_payload(payload_bytes);
         }
-        if self.packet.len() > HEADER_BYTES + payload_bytes
-            && let Ok(Packet::Request(request)) = Packet::parse(&self.packet[HEADER_BYTES..])
-        {
-            self.upload = Some(Box::new(Upload::new(request.command, payload_bytes, route.target())));
+        if REQUEST_HEADER_BYTES + self.command.len() > payload_bytes {
+            self.upload = Some(Box::new(Upload::new(self.command.clone(), payload_bytes, route.target())));
         }
         self.upload.is_some()
     }
@@ -230,7 +211,7 @@ impl Transfer {
 
     /// Sends a cancellation instead of the request from now on.
     pub(crate) fn start_cancelling(&mut self, refusal: RequestError) {
-        self.cancelling = Some(Box::new(Cancelling { refusal, datagram: Vec::new() }));
+        self.cancelling = Some(refusal);
     }
 
     pub(crate) fn is_cancelling(&self) -> bool {
@@ -239,7 +220,7 @@ impl Transfer {
 
     /// Returns the refusal that started the cancellation.
     pub(crate) fn stop_cancelling(&mut self) -> Option<RequestError> {
-        self.cancelling.take().map(|cancelling| cancelling.refusal)
+        self.cancelling.take()
     }
 
     /// Returns when a block in flight counts as lost.
@@ -266,11 +247,11 @@ impl Transfer {
         }
     }
 
-    pub(crate) fn end(&mut self, route: &Route) {
+    pub(crate) fn end(&mut self) {
+        self.command = Bytes::new();
         if self.upload.take().is_some() {
             // An idle session keeps only enough memory for a short upload.
-            let window_bytes = WINDOW_FRAGMENTS * MIN_MTU_PAYLOAD_BYTES;
-            self.burst.clear_to(if route.is_local() { LOCAL_RETAINED_BYTES } else { 2 * window_bytes });
+            self.burst.clear_to(2 * WINDOW_FRAGMENTS * MIN_MTU_PAYLOAD_BYTES);
         }
         (self.download, self.prefix, self.cancelling) = (None, None, None);
     }

@@ -7,6 +7,8 @@
 use std::ops::Range;
 use std::time::Instant;
 
+use bytes::Bytes;
+
 use super::Group;
 use super::flow::{BLOCK_FRAGMENTS, Flow, Path};
 use crate::client::packets::Packets;
@@ -23,7 +25,7 @@ pub(super) enum Progress {
 
 #[derive(Debug, Default)]
 pub(super) struct Upload {
-    command: Vec<u8>,
+    command: Bytes,
     payload_bytes: usize,
     /// The member that holds the first `acked` bytes.
     member: usize,
@@ -38,8 +40,8 @@ pub(super) struct Upload {
 }
 
 impl Upload {
-    pub(crate) fn new(command: &[u8], payload_bytes: usize, member: usize) -> Self {
-        Self { command: command.to_vec(), payload_bytes, member, is_paused: true, ..Self::default() }
+    pub(crate) fn new(command: Bytes, payload_bytes: usize, member: usize) -> Self {
+        Self { command, payload_bytes, member, is_paused: true, ..Self::default() }
     }
 
     /// Sends the unacknowledged bytes in a new flow. If `is_shared`, it shares a congestion window with other
@@ -64,11 +66,6 @@ impl Upload {
     /// Returns whether a leader has acknowledged the whole command.
     pub(crate) fn is_delivered(&self) -> bool {
         self.acked == self.command.len()
-    }
-
-    /// Returns when the flow last sent a block or made progress.
-    pub(crate) fn active_at(&self) -> Option<Instant> {
-        self.flow.as_ref().map(|flow| flow.active_at)
     }
 
     pub(crate) fn pause(&mut self) {
@@ -102,20 +99,11 @@ impl Upload {
         member == target || (self.is_paused && member == self.member)
     }
 
-    /// Handles an ack. A leader without selective acks discards the fragments after a gap, so each of its
-    /// acks restarts the upload at the acknowledged offset, with the initial congestion window.
-    pub(crate) fn on_ack(
-        &mut self,
-        group: &Group,
-        member: usize,
-        sack: &Sack,
-        is_selective: bool,
-        now: Instant,
-    ) -> Progress {
+    pub(crate) fn on_ack(&mut self, group: &Group, member: usize, sack: &Sack, now: Instant) -> Progress {
         // A leader that holds a single byte has received only the probe.
         let (total, received) =
             (self.command.len(), if sack.received == 1 { 0 } else { sack.received as usize });
-        if received >= total + usize::from(is_selective) {
+        if received > total {
             return Progress::None;
         }
         if member != self.member {
@@ -124,7 +112,7 @@ impl Upload {
         let advances = received > self.acked;
         self.is_stalled = received == self.acked;
         let mut is_new = false;
-        if let Some(flow) = self.flow.as_mut().filter(|_| is_selective) {
+        if let Some(flow) = &mut self.flow {
             let ranges = sack.ranges.iter().map(|range| range.start as usize..range.end as usize);
             for range in std::iter::once(0..received).chain(ranges) {
                 // The leader deliberately drops the last byte if it arrives after a gap. Count it as
@@ -136,7 +124,7 @@ impl Upload {
         // A leader discards its fragments at a view change. The flow never resends acknowledged fragments, so
         // it can continue only if the leader still has them.
         let can_finish = |flow: &Flow| flow.retransmit_at().is_some() && flow.delivered() <= received;
-        let resumes = is_selective && received == self.acked && self.flow.as_ref().is_some_and(can_finish);
+        let resumes = received == self.acked && self.flow.as_ref().is_some_and(can_finish);
         if (is_new || resumes) && received != total - 1 {
             (self.acked, self.is_paused) = (self.acked.max(received), false);
             self.poll(group, now);
@@ -145,7 +133,7 @@ impl Upload {
                 Flow::reset_path(group, Path::To(member));
             }
             self.acked = received;
-            self.start(group, is_selective, now);
+            self.start(group, true, now);
         }
         match (advances, is_new) {
             (true, _) => Progress::Cumulative,
@@ -203,12 +191,10 @@ impl Upload {
         group: &Group,
         (client, request): (u64, u64),
         attempt: u16,
-        is_local: bool,
         out: &mut Packets,
     ) -> bool {
         let (total, fragment_bytes) = (self.command.len(), self.fragment_bytes());
         let includes_last = self.blocks.iter().any(|block| block.end == total);
-        let flag = if is_local { 0 } else { Sack::FLAG };
         out.clear();
         for block in self.blocks.drain(..) {
             for offset in block.clone().step_by(fragment_bytes) {
@@ -219,14 +205,14 @@ impl Upload {
                 let fragment = Fragment {
                     client,
                     request,
-                    attempt: flag | if end == total { attempt } else { 0 },
+                    attempt: Sack::FLAG | if end == total { attempt } else { 0 },
                     total_bytes: total as u32,
                     offset: offset as u32,
                     // Request an ack for the last fragment of each block.
                     asks: end == block.end,
                     bytes: &self.command[offset..end],
                 };
-                out.push_with(0, |out| group.append(out, is_local, |out| fragment.encode(out)));
+                out.push_with(0, |out| group.append(out, |out| fragment.encode(out)));
             }
         }
         includes_last

@@ -33,7 +33,7 @@ const WASTED_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ReadKind {
-    /// A read for which the leader has confirmed its leadership. Only this kind may return a result larger than one datagram.
+    /// A read for which the leader has confirmed its leadership. Only this kind may return a result that its client has to fetch.
     Leader,
     Quorum,
     Stale,
@@ -233,7 +233,7 @@ impl<M: StateMachine> Job<M> {
                         continue;
                     }
                 }
-                && (is_leader || scratch.len() <= self.datagram_bytes);
+                && (is_leader || scratch.len() <= read.caller.result_bytes_max(self.datagram_bytes));
             wasted_bytes += if is_answered { 0 } else { scratch.len() };
             results.reads.push((read, is_answered.then(|| append(&mut results.bytes, scratch))));
         }

@@ -9,7 +9,7 @@ use crate::wire::message::{Fragment, Sack};
 
 /// Each upload has a few fragments in flight, so the number of entries also bounds their share of the receive queue.
 const LIMITS: Limits = Limits {
-    short_entry_bytes: 64 << 10,
+    short_entry_bytes: super::SHORT_ENTRY_BYTES,
     entries: [256; 2],
     bytes: [12 << 20, 48 << 20],
     idle_ns: 10_000_000_000,
@@ -105,12 +105,11 @@ impl ReassemblyBuffers {
         if !can_start(fragment) {
             return self.0.on_retry(now, id, address);
         }
-        let resume = Resume::Upload { has_selective_acks: fragment.attempt & Sack::FLAG != 0 };
-        !self.0.admit(now, Waiter { id, address, bytes, resume }, budget) && !self.0.is_superseded(id)
+        !self.0.admit(now, Waiter { id, address, bytes, resume: Resume::Upload }, budget)
+            && !self.0.is_superseded(id)
     }
 
-    /// Adds a fragment, unless its session has a newer request or there is no room. An out-of-order fragment is buffered only if
-    /// its sender uses selective acks.
+    /// Adds a fragment, unless its session has a newer request or there is no room.
     pub fn add(&mut self, now: u64, fragment: &Fragment<'_>) -> Added {
         let total_bytes = fragment.total_bytes as usize;
         debug_assert!(total_bytes <= COMMAND_BYTES_MAX, "the leader checks the length");
@@ -190,8 +189,7 @@ impl ReassemblyBuffers {
 
 /// Returns whether an empty buffer would keep a fragment.
 fn can_start(fragment: &Fragment<'_>) -> bool {
-    fragment.offset == 0
-        || fragment.attempt & Sack::FLAG != 0 && fragment.offset < fragment.total_bytes.saturating_sub(1)
+    fragment.offset == 0 || fragment.offset < fragment.total_bytes.saturating_sub(1)
 }
 
 #[cfg(test)]
@@ -206,21 +204,21 @@ mod tests {
     }
 
     #[test]
-    fn accepts_only_contiguous_fragments() {
+    fn joins_only_fragments_of_one_request() {
         let mut buffers = ReassemblyBuffers::default();
         assert_eq!(
-            buffers.add(0, &fragment(1, 1, 6, 2, b"cd")),
+            buffers.add(0, &fragment(1, 1, 6, 5, b"f")),
             Added::Have(0),
-            "the first fragment is missing"
+            "the last byte alone is only a probe"
         );
         assert!(buffers.is_empty());
         assert_eq!(buffers.add(0, &fragment(1, 1, 6, 0, b"ab")), Added::Have(2));
         assert_eq!(buffers.add(0, &fragment(1, 1, 6, 0, b"ab")), Added::Have(2), "twice");
         assert_eq!(buffers.add(0, &fragment(1, 1, 6, 4, b"ef")), Added::Have(2), "one is missing");
-        assert_eq!(buffers.add(0, &fragment(1, 1, 7, 2, b"cd")), Added::Have(0), "another length");
-        assert_eq!(buffers.add(0, &fragment(1, 2, 6, 2, b"cd")), Added::Have(0), "another request");
-        assert_eq!(buffers.add(0, &fragment(2, 1, 6, 2, b"cd")), Added::Have(0), "another session");
-        assert_eq!(buffers.add(0, &fragment(1, 1, 6, 2, b"cd")), Added::Have(4));
+        assert_eq!(buffers.add(0, &fragment(1, 1, 7, 6, b"g")), Added::Have(0), "another length");
+        assert_eq!(buffers.add(0, &fragment(1, 2, 6, 5, b"f")), Added::Have(0), "another request");
+        assert_eq!(buffers.add(0, &fragment(2, 1, 6, 5, b"f")), Added::Have(0), "another session");
+        assert_eq!(buffers.add(0, &fragment(1, 1, 6, 2, b"cd")), Added::Have(5));
         assert_eq!(buffers.add(0, &fragment(1, 1, 6, 4, b"ef")), Added::Whole(b"abcdef".to_vec()));
         assert!(buffers.is_empty());
         assert_eq!(buffers.bytes(), 0);
@@ -309,13 +307,12 @@ mod tests {
         fn reassembles_despite_loss_duplication_and_reordering(
             bytes in proptest::collection::vec(any::<u8>(), 1..300),
             ranges in proptest::collection::vec((0u32..300, 1usize..40), 0..400),
-            attempt in prop_oneof![Just(1), Just(Sack::FLAG)],
         ) {
             let mut buffers = ReassemblyBuffers::default();
             let total = bytes.len() as u32;
             let send = |buffers: &mut ReassemblyBuffers, offset: u32, length: usize| {
                 let end = bytes.len().min(offset as usize + length);
-                let fragment = Fragment { attempt, ..fragment(1, 1, total, offset, &bytes[offset as usize..end]) };
+                let fragment = fragment(1, 1, total, offset, &bytes[offset as usize..end]);
                 let added = buffers.add(0, &fragment);
                 assert!(end == bytes.len() || matches!(added, Added::Have(_)), "only the last fragment completes a request");
                 added

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use std::net::SocketAddr;
 
 const LIMITS: Limits = Limits {
-    short_entry_bytes: 64 << 10,
+    short_entry_bytes: super::SHORT_ENTRY_BYTES,
     entries: [4096, 768],
     bytes: [12 << 20, 48 << 20],
     idle_ns: 5_000_000_000,

@@ -12,7 +12,7 @@ pub(super) const QUERY_BYTES_MAX: usize = 256;
 #[derive(Debug)]
 pub(in crate::core) enum Resume {
     /// The leader acknowledges zero bytes, upon which clients of every release upload the command.
-    Upload { has_selective_acks: bool },
+    Upload,
     /// The leader executes this query again.
     Read(Vec<u8>),
     /// The client's next retry finds the memory reserved.

@@ -7,7 +7,7 @@ use crate::core::large::{RESULT_BYTES_MAX, Resume};
 use crate::core::plant::PlantedBug;
 use crate::core::{Replica, Role, Warning};
 use crate::machine::{StateMachine, no_response};
-use crate::wire::message::{ClientReply, ReplyStatus};
+use crate::wire::message::ReplyStatus;
 
 /// The state machine counts as slow after a job that took longer than this. Reads are then not added to the
 /// kernel read cache, because filling the cache re-executes the read outside of a job. Retries of reads that
@@ -128,6 +128,7 @@ impl<M: StateMachine> Replica<M> {
         if !state.is_trusted() && !ctx.planted(PlantedBug::DifferingMemberServesReads) {
             return self.route(caller, &read.query, None, false);
         }
+        let datagram_bytes = self.peers.client_result_bytes();
         let stand_in =
             result.map(<[u8]>::len).filter(|bytes| *bytes > RESULT_BYTES_MAX).map(no_response::read_too_long);
         match (read.kind, stand_in.as_deref().or(result)) {
@@ -137,9 +138,9 @@ impl<M: StateMachine> Replica<M> {
             }
             (_, None) => self.route(caller, &read.query, None, false),
             (ReadKind::Leader, _) if !state.is_leader() => self.route(caller, &read.query, None, false),
-            (ReadKind::Leader, Some(result)) if result.len() > self.peers.client_result_bytes() => {
+            (ReadKind::Leader, Some(result)) if result.len() > caller.result_bytes_max(datagram_bytes) => {
                 if self.sessions.transfers.buffer_result(ctx.now, caller, result, Resume::read(&read.query)) {
-                    caller.reply(ctx, state, ReplyStatus::Large, &ClientReply::describe_large(result));
+                    caller.reply(ctx, state, ReplyStatus::Large, &caller.describe_large(result));
                 } else {
                     self.reply_try_again(caller);
                 }
@@ -150,7 +151,7 @@ impl<M: StateMachine> Replica<M> {
                     // so that it reports itself ready again.
                     self.backlog.clear_fault();
                 }
-                if kind == ReadKind::Leader && is_quick {
+                if kind == ReadKind::Leader && is_quick && result.len() <= datagram_bytes {
                     self.reads.cache.on_answered(ctx, caller, &read.query);
                 }
                 ctx.counters.quorum_reads += u64::from(kind == ReadKind::Quorum);

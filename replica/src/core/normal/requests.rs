@@ -1,11 +1,13 @@
 //! Routes client requests to the read paths or to write admission.
 
+use std::borrow::Cow;
 use std::net::SocketAddr;
 
 use electrode::endpoint::Validity;
 use electrode::types::{OpNumber, ReplicaId, View};
 
 use crate::core::executor::{Read, ReadKind};
+use crate::core::large::SHORT_ENTRY_BYTES;
 use crate::core::plant::PlantedBug;
 use crate::core::read::{CacheFill, cache_entry, is_query};
 use crate::core::service::Service;
@@ -32,6 +34,23 @@ impl<M: StateMachine> Replica<M> {
     /// Handles a fragment of a client's request.
     pub fn on_fragment(&mut self, now: u64, from: SocketAddr, fragment: Fragment<'_>) {
         self.route_fragment(now, from, fragment, None);
+    }
+
+    /// Handles a request from this process, which is whole whatever its length. A long write waits for its turn like an upload.
+    pub(crate) fn on_local_request(
+        &mut self,
+        now: u64,
+        from: SocketAddr,
+        whole: ClientRequest<'_>,
+        conditions: Option<&Conditions>,
+    ) {
+        let ClientRequest { client, request, attempt, command: bytes } = whole;
+        if bytes.len() <= SHORT_ENTRY_BYTES || request & READ != 0 {
+            return self.route_request(now, from, whole, conditions);
+        }
+        let total_bytes = bytes.len() as u32;
+        let fragment = Fragment { client, request, attempt, total_bytes, offset: 0, asks: true, bytes };
+        self.route_fragment(now, from, fragment, conditions);
     }
 
     /// Handles a conditional write or a fragment of one.
@@ -158,7 +177,9 @@ impl<M: StateMachine> Replica<M> {
             };
             if self.serve(caller, &command, conditions) {
                 let is_ordered = conditions.is_some_and(|conditions| conditions.after.is_some());
-                self.sessions.transfers.keep_command(now, caller, command, is_ordered);
+                if let Cow::Owned(command) = command {
+                    self.sessions.transfers.keep_command(now, caller, command, is_ordered);
+                }
             } else if caller.request & READ == 0 {
                 self.pipeline.resize_upload_window(now, direction * command.len() as isize);
             }

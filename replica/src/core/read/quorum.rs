@@ -71,6 +71,8 @@ impl QuorumReads {
             && caller.request & (READ | LOCAL) == READ
             && ctx.now >= self.paused_until
             && self.count < ctx.config.window_ops
+            // Only a local query can be longer. The leader has a limit for the memory of such queries.
+            && query.len() <= ctx.config.payload_bytes_max
             && ctx.catch_panic(|| {
                 super::is_query(machine, state, query) && machine.expires_at_ms(query).is_none()
             }) == Some(true);

@@ -22,10 +22,10 @@ use super::service::Service;
 use super::state::State;
 use crate::machine::{RESPONSE_BYTES_MAX, StateMachine};
 use crate::wire::info::Version;
-use crate::wire::message::{ClientReply, ReplyStatus};
+use crate::wire::message::ReplyStatus;
 use crate::wire::stamp;
 use crate::wire::sync::TimelineTag;
-pub(crate) use caller::{Caller, empty_if_oversized};
+pub(crate) use caller::{Caller, NODE, empty_if_oversized};
 use cancellations::Cancellations;
 pub(crate) use reorder::EarlyWrite;
 use reorder::ReorderBuffer;
@@ -175,16 +175,13 @@ impl Sessions {
         result: &[u8],
     ) {
         let description;
-        let mut reply = if result.len() <= RESPONSE_BYTES_MAX || result.len() <= peers.client_result_bytes() {
-            caller.response(
-                state,
-                ReplyStatus::Ok,
-                empty_if_oversized(result, ctx.config.fragment_bytes_max()),
-            )
+        let is_short = result.len() <= RESPONSE_BYTES_MAX;
+        let mut reply = if is_short || result.len() <= caller.result_bytes_max(peers.client_result_bytes()) {
+            caller.response(state, ReplyStatus::Ok, caller.empty_if_oversized(ctx, result))
         } else {
             // The client learns that its write was applied, even if it has to wait for the result.
             self.transfers.buffer_result(ctx.now, caller, result, Resume::AppliedWrite);
-            description = ClientReply::describe_large(result);
+            description = caller.describe_large(result);
             caller.response(state, ReplyStatus::Large, &description)
         };
         reply.attempt = TimelineTag::new(&state.meta().timeline).0;

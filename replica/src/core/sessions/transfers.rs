@@ -1,5 +1,6 @@
 //! The leader's side of commands and results that travel in fragments.
 
+use std::borrow::Cow;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -9,9 +10,7 @@ use crate::core::context::Context;
 use crate::core::large::{
     Added, Allowance, RESULT_BYTES_MAX, ReassemblyBuffers, Results, Resume, Validator, Waiter,
 };
-use crate::wire::message::{
-    FRAGMENT_HEADER_BYTES, Fragment, FragmentAck, LOCAL_PACKET_BYTES_MAX, READ, Sack, window, window_end,
-};
+use crate::wire::message::{FRAGMENT_HEADER_BYTES, Fragment, FragmentAck, READ, Sack, window, window_end};
 
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
@@ -62,10 +61,7 @@ impl Transfers {
             let Waiter { id: (client, request), address, resume, .. } =
                 upload.or_else(|| self.results.0.admit_next(ctx.now, usize::MAX))?;
             match resume {
-                Resume::Upload { has_selective_acks: true } => {
-                    send_sack(ctx, address, (client, request), &Sack::default())
-                }
-                Resume::Upload { has_selective_acks: false } => send_ack(ctx, address, (client, request), 0),
+                Resume::Upload => send_sack(ctx, address, (client, request), &Sack::default()),
                 Resume::Read(query) => return Some((Caller { address, client, request, attempt: 0 }, query)),
                 Resume::Retry | Resume::AppliedWrite => {}
             }
@@ -81,12 +77,16 @@ impl Transfers {
     }
 
     /// Adds a fragment, and returns the command once it is complete. A fragment is acknowledged only if its `asks` flag is set.
-    pub(crate) fn add_fragment(
+    pub(crate) fn add_fragment<'a>(
         &mut self,
         ctx: &mut Context,
         from: SocketAddr,
-        fragment: &Fragment<'_>,
-    ) -> Option<Vec<u8>> {
+        fragment: &Fragment<'a>,
+    ) -> Option<Cow<'a, [u8]>> {
+        if fragment.bytes.len() == fragment.total_bytes as usize {
+            self.reassembly.forget(fragment.client, fragment.request);
+            return Some(fragment.bytes.into());
+        }
         let (received, command) = match self.reassembly.add(ctx.now, fragment) {
             Added::Whole(command) => (fragment.total_bytes, Some(command)),
             Added::Have(received) => (received, None),
@@ -96,13 +96,11 @@ impl Transfers {
         // commits.
         let is_long =
             |command: &Vec<u8>| window_end(command.len(), 0, ctx.config.payload_bytes_max) < command.len();
-        if fragment.asks && fragment.attempt & Sack::FLAG != 0 && command.as_ref().is_none_or(is_long) {
+        if fragment.asks && command.as_ref().is_none_or(is_long) {
             let sack = self.reassembly.sack(ctx.now, fragment, received);
             send_sack(ctx, from, (fragment.client, fragment.request), &sack);
-        } else if fragment.asks && command.is_none() {
-            send_ack(ctx, from, (fragment.client, fragment.request), received);
         }
-        command
+        command.map(Cow::Owned)
     }
 
     /// Keeps a reassembled command, so that a retry need not send it again.
@@ -158,7 +156,7 @@ impl Transfers {
                 Allowance::Nothing => return true,
                 Allowance::Fragment(bytes) => (1, payload_bytes.min(FRAGMENT_HEADER_BYTES + bytes)),
                 // Port 0 stands for a client in this process.
-                Allowance::Window if address.port() == 0 => (fragments, LOCAL_PACKET_BYTES_MAX),
+                Allowance::Window if address.port() == 0 => (1, FRAGMENT_HEADER_BYTES + result.len()),
                 Allowance::Window => (fragments, payload_bytes),
             };
         let mut end = 0;
@@ -179,9 +177,4 @@ impl Transfers {
 fn send_sack(ctx: &mut Context, to: SocketAddr, id: (u64, u64), sack: &Sack) {
     let me = ctx.config.me;
     ctx.send_datagram(to, FRAGMENT_HEADER_BYTES + Sack::BYTES, |out| sack.encode(me, id, out));
-}
-
-fn send_ack(ctx: &mut Context, to: SocketAddr, (client, request): (u64, u64), received: u32) {
-    let ack = FragmentAck { client, request, have: received };
-    ctx.send_datagram(to, size_of::<FragmentAck>(), |out| ack.encode(out));
 }

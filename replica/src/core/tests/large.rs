@@ -1,11 +1,9 @@
 //! Tests of fragmented commands and results.
-//!
-//! On the wire, `Part` is a fragment and `Have` its ack. A fragment's `asks` flag requests an ack.
 
 use super::*;
 use crate::machine::RESPONSE_BYTES_MAX;
 use crate::wire::message::ClientReply;
-use crate::wire::message::{Fragment, FragmentAck, window};
+use crate::wire::message::{Fragment, FragmentAck, Sack, window};
 
 const LENGTH: usize = 9000;
 
@@ -21,24 +19,28 @@ fn send(replica: &mut Replica, client: u64, request: u64, command: &[u8], from: 
     drain(replica)
 }
 
-/// Returns the offset in the leader's only reply, which must be a fragment ack.
-fn acked_bytes(actions: &[Action]) -> usize {
-    let [Action::Reply { bytes, .. }] = actions else { panic!("{actions:?}") };
-    let Ok(Packet::FragmentAck(ack)) = Packet::parse(bytes) else { panic!("{bytes:?}") };
-    ack.have as usize
+/// Returns the acknowledged offset, if the leader's only action is an ack for fragments.
+fn acked(actions: &[Action]) -> Option<usize> {
+    let [Action::Reply { bytes, .. }] = actions else { return None };
+    let Ok(Packet::Fragment(fragment)) = Packet::parse(bytes) else { return None };
+    Some(Sack::parse(&fragment)?.1.received as usize)
 }
 
-/// Sends a whole command, and returns the actions that the last window causes.
+fn acked_bytes(actions: &[Action]) -> usize {
+    acked(actions).unwrap_or_else(|| panic!("{actions:?}"))
+}
+
+/// Sends a whole command, and returns the actions that the last window causes, apart from its ack.
 pub(super) fn upload(replica: &mut Replica, client: u64, request: u64, command: &[u8]) -> Vec<Action> {
     let mut from = 0;
     loop {
-        let actions = send(replica, client, request, command, from);
-        if !matches!(&actions[..], [Action::Reply { bytes, .. }] if matches!(Packet::parse(bytes), Ok(Packet::FragmentAck(_))))
-        {
+        let mut actions = send(replica, client, request, command, from);
+        let Some(next) = acked(&actions).filter(|next| *next < command.len()) else {
+            actions.retain(|action| acked(std::slice::from_ref(action)).is_none());
             return actions;
-        }
-        assert!(acked_bytes(&actions) > from);
-        from = acked_bytes(&actions);
+        };
+        assert!(next > from);
+        from = next;
     }
 }
 
@@ -108,8 +110,82 @@ fn postponed_command_is_retried_without_full_upload() {
     replica.on_quorum(0, op(ops(&command)));
     drain(&mut replica);
     let actions = send(&mut replica, 35, 1, &command, command.len() - 100);
-    assert_eq!(replies(&actions), []);
+    assert_eq!(acked_bytes(&actions), command.len());
     assert_eq!(replica.status().counters.requests_accepted, 36);
+}
+
+fn submit_locally(
+    replica: &mut Replica,
+    from: SocketAddr,
+    client: u64,
+    request: u64,
+    command: &[u8],
+) -> Vec<Action> {
+    replica.on_local_request(0, from, ClientRequest { client, request, attempt: 1, command }, None);
+    drain(replica)
+}
+
+#[test]
+fn local_commands_and_results_travel_whole() {
+    let (mut replica, value) = (leading(3), "v".repeat(100_000));
+    let (command, result) = (set(&value), [b"\x02", value.as_bytes()].concat());
+    let actions = submit_locally(&mut replica, NODE, 7, 1, &command);
+    assert!(replies(&actions).is_empty() && !prepares(&actions).is_empty());
+    assert_eq!(replies(&submit_locally(&mut replica, NODE, 7, 1, &command)), [], "a retry");
+    let mut responses = Vec::new();
+    while responses.is_empty() {
+        replica.on_quorum(0, replica.log().last_op());
+        responses = replies(&drain(&mut replica));
+    }
+    assert_eq!(
+        (responses, replica.status().counters.requests_accepted),
+        (vec![(0, ReplyStatus::Ok, vec![1])], 1)
+    );
+    let mut read = |from, request| {
+        replica.on_local_request(
+            0,
+            from,
+            ClientRequest { client: 7, request, attempt: 1, command: &get() },
+            None,
+        );
+        confirm_reads(&mut replica);
+        replies(&drain(&mut replica))
+    };
+    assert_eq!(read(NODE, READ | 1), [(0, ReplyStatus::Ok, result.clone())]);
+    // Any other local client first learns the length.
+    let other = SocketAddr::from(([0, 0, 0, 1], 0));
+    assert!(matches!(read(other, READ | 2)[..], [(0, ReplyStatus::Large, _)]));
+    replica.on_fragment_ack(0, other, FragmentAck { client: 7, request: READ | 2, have: 0 });
+    let [Action::Reply { bytes, .. }] = &drain(&mut replica)[..] else { panic!() };
+    assert!(matches!(Packet::parse(bytes), Ok(Packet::Fragment(whole)) if whole.bytes == result));
+}
+
+/// Only the leader's queue of reads has a limit in bytes.
+#[test]
+fn follower_passes_a_long_local_query_on() {
+    let mut follower = following_with(ReplicaConfig { follower_reads: true, ..config(1, 3) });
+    for (key_bytes, expected) in [(100, None), (40_000, Some(ReplyStatus::NotLeader))] {
+        let query = encoded(Command::Get { key: &vec![b'k'; key_bytes] });
+        let actions = submit_locally(&mut follower, NODE, 7, READ | key_bytes as u64, &query);
+        assert_eq!(replies(&actions).pop().map(|(_, status, _)| status), expected);
+    }
+}
+
+#[test]
+fn long_local_commands_wait_for_their_turn() {
+    let (mut replica, command) = (leading(3), set(&"v".repeat(100_000)));
+    let is_refused =
+        |client: &u64| !replies(&submit_locally(&mut replica, NODE, *client, 1, &command)).is_empty();
+    let waiting = (1..1000).find(is_refused).unwrap();
+    assert!(replica.pipeline.queued_bytes() < 6 << 20, "the upload window bounds the backlog");
+    let has_turn = |action: &Action| acked(std::slice::from_ref(action)) == Some(0);
+    let is_admitted = (0..10_000).any(|_| {
+        replica.on_quorum(0, replica.log().last_op());
+        drain(&mut replica).iter().any(has_turn)
+    });
+    assert!(is_admitted);
+    submit_locally(&mut replica, NODE, waiting, 1, &command);
+    assert_eq!(replica.status().counters.requests_accepted, waiting);
 }
 
 #[test]

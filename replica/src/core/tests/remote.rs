@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use super::*;
 use crate::RequestKind;
 use crate::client::session::{Group, Session, Step};
-use crate::wire::message::Fragment;
 use electrode::internal::abi::HEADER_BYTES;
 
 const MB: usize = 1_000_000;
@@ -46,8 +45,6 @@ struct Simulation {
     op_ns: u64,
     queued_bytes_max: usize,
     /// Whether the leader behaves like release 0.1.1, which supports neither selective acks nor requests for
-    /// less than a full window of fragments.
-    is_old_release: bool,
     replicas: [Replica; 3],
     group: Group,
     sessions: Vec<Session>,
@@ -75,7 +72,6 @@ impl Simulation {
             commit_ns: 0,
             op_ns: 0,
             queued_bytes_max: 0,
-            is_old_release: false,
             replicas: [leader, follower(1, 3), follower(2, 3)],
             group,
             sessions: (1..=sessions).map(|client| Session::with_id(client, 0)).collect(),
@@ -137,17 +133,7 @@ impl Simulation {
         let (replica, from) = (&mut self.replicas[member], address(99));
         match Packet::parse(payload).unwrap() {
             Packet::Request(request) => replica.on_request(self.now, from, request),
-            Packet::Fragment(fragment) if self.is_old_release => {
-                replica.on_fragment(
-                    self.now,
-                    from,
-                    Fragment { attempt: fragment.attempt & 0xff, ..fragment },
-                );
-            }
             Packet::Fragment(fragment) => replica.on_fragment(self.now, from, fragment),
-            Packet::FragmentAck(ack) if self.is_old_release && ack.have as usize > 2 * MB => {
-                panic!("{ack:?}")
-            }
             Packet::FragmentAck(ack) => replica.on_fragment_ack(self.now, from, ack),
             other => panic!("{other:?}"),
         }
@@ -165,11 +151,6 @@ impl Simulation {
             match Packet::parse(&bytes) {
                 Ok(Packet::Reply(reply)) if reply.status == ReplyStatus::Ok && self.commit_ns > 0 => {
                     self.schedule(self.now + self.commit_ns, Event::Response(bytes.to_vec()));
-                }
-                Ok(Packet::Fragment(fragment)) if self.is_old_release => {
-                    let mut bytes = Vec::new();
-                    Fragment { attempt: 0, ..fragment }.encode(&mut bytes);
-                    self.transmit(None, &bytes);
                 }
                 _ => self.transmit(None, &bytes),
             }
@@ -261,9 +242,9 @@ fn sessions_fill_slow_link_without_flooding() {
 #[test]
 fn transfers_survive_loss_duplication_and_reordering() {
     for (seed, bytes) in (0..8).zip([2000, 20_000, 50_000, 200_000].into_iter().cycle()) {
-        for (fault_percent, is_old_release) in [(1, false), (10, false), (3, true)] {
+        for fault_percent in [1, 3, 10] {
             let mut sim = Simulation::new(Link { fault_percent, ..FAST }, 2);
-            (sim.random, sim.is_old_release) = (seed, is_old_release);
+            sim.random = seed;
             sim.group = sim.group.with_timeout(Duration::from_secs(20));
             sim.write_and_read(bytes);
         }
@@ -273,20 +254,15 @@ fn transfers_survive_loss_duplication_and_reordering() {
 
 #[test]
 fn slow_commit_does_not_resend_command() {
-    for is_old_release in [false, true] {
-        let mut sim = Simulation { commit_ns: 1500 * MS, is_old_release, ..Simulation::new(FAST, 1) };
-        let [write, _] = sim.write_and_read(100_000);
-        assert!(write.bytes < 120_000, "{write:?}");
-    }
+    let mut sim = Simulation { commit_ns: 1500 * MS, ..Simulation::new(FAST, 1) };
+    let [write, _] = sim.write_and_read(100_000);
+    assert!(write.bytes < 120_000, "{write:?}");
 }
 
 #[test]
 fn command_passes_path_mtu_black_hole() {
-    for (bytes, is_old_release) in
-        [1300, 3000, 100_000].into_iter().flat_map(|bytes| [(bytes, false), (bytes, true)])
-    {
-        let mut sim =
-            Simulation { is_old_release, ..Simulation::new(Link { datagram_bytes_max: 1280, ..FAST }, 1) };
+    for bytes in [1300, 3000, 100_000] {
+        let mut sim = Simulation::new(Link { datagram_bytes_max: 1280, ..FAST }, 1);
         sim.run(RequestKind::Write, &set(&"v".repeat(bytes)), &[]);
     }
 }
@@ -361,14 +337,12 @@ fn stalled_uploads_do_not_keep_the_group_idle() {
 #[test]
 fn waiting_transfers_survive_a_faulty_link() {
     for (seed, bytes) in (0..8).zip([2000, 100_000].into_iter().cycle()) {
-        for is_old_release in [false, true] {
-            let mut sim = Simulation::new(Link { rtt: MS, fault_percent: 3, ..FAST }, 6);
-            (sim.random, sim.is_old_release) = (seed, is_old_release);
-            sim.group = sim.group.with_timeout(Duration::from_secs(20));
-            sim.replicas[0].limit_transfers(2);
-            sim.write_and_read(bytes);
-            assert_eq!(sim.replicas[0].status().counters.requests_accepted, 6);
-        }
+        let mut sim = Simulation::new(Link { rtt: MS, fault_percent: 3, ..FAST }, 6);
+        sim.random = seed;
+        sim.group = sim.group.with_timeout(Duration::from_secs(20));
+        sim.replicas[0].limit_transfers(2);
+        sim.write_and_read(bytes);
+        assert_eq!(sim.replicas[0].status().counters.requests_accepted, 6);
     }
 }
 

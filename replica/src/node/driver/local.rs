@@ -18,27 +18,25 @@ use crate::client::calls::Calls;
 use crate::client::completions::{Outcome, complete_all};
 use crate::client::packets::Packets;
 use crate::client::queue::{Consumer, Request};
-use crate::core::Replica;
+use crate::client::session::LocalMessage;
+use crate::core::{NODE, Replica};
 use crate::machine::StateMachine;
 use crate::node::local::LocalTransport;
 use crate::util::lock;
-use crate::wire::message::Packet;
-
-/// The address of the node's own sessions.
-pub(crate) const NODE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+use crate::wire::message::{ClientRequest, Packet};
 
 pub(crate) fn address_of(slot: usize) -> SocketAddr {
     (Ipv4Addr::from_bits(u32::try_from(slot + 1).expect("fewer than 2^32 local clients")), 0).into()
 }
 
-/// Passes a packet of a local session to the replica.
-pub(super) fn deliver(replica: &mut Replica<impl StateMachine>, now: u64, from: SocketAddr, payload: &[u8]) {
-    match Packet::parse(payload) {
-        Ok(Packet::Request(request)) => replica.on_request(now, from, request),
-        Ok(Packet::Fragment(fragment)) => replica.on_fragment(now, from, fragment),
-        Ok(Packet::FragmentAck(ack)) => replica.on_fragment_ack(now, from, ack),
-        Ok(Packet::Conditional(conditions, write)) => replica.on_conditional(now, from, &conditions, write),
-        _ => debug_assert!(false, "a session sends nothing else"),
+/// Passes a message of a local session to the replica.
+fn deliver(replica: &mut Replica<impl StateMachine>, now: u64, from: SocketAddr, message: LocalMessage) {
+    match message {
+        LocalMessage::Request { client, request, attempt, command, conditions } => {
+            let request = ClientRequest { client, request, attempt, command: &command };
+            replica.on_local_request(now, from, request, conditions.as_ref());
+        }
+        LocalMessage::Ask(ack) => replica.on_fragment_ack(now, from, ack),
     }
 }
 
@@ -48,6 +46,7 @@ pub(crate) struct Local {
     /// The node's own sessions, shared with its watchdog. This and `status` are `None` if the driver runs without a node.
     pub calls: Option<Arc<Mutex<Calls>>>,
     completed: Vec<(Request, Outcome)>,
+    own_messages: Vec<LocalMessage>,
     pub status: Option<StatusPublisher>,
     /// The number of polls so far. While it increases, the watchdog knows that the driver is handling request timeouts.
     pub polls: Arc<AtomicU64>,
@@ -67,6 +66,7 @@ impl Local {
             consumer,
             calls: None,
             completed: Vec::new(),
+            own_messages: Vec::new(),
             status: None,
             polls: Arc::default(),
             replies,
@@ -87,12 +87,12 @@ impl Local {
     }
 
     /// Drains the submission queue and handles the calls' retries and timeouts. Returns the numbers of
-    /// requests and of packets that were dequeued.
+    /// requests and of messages that were dequeued.
     pub(crate) fn poll(&mut self, replica: &mut Replica<impl StateMachine>, now: u64) -> (usize, usize) {
         // Requests leave the queue under this lock, so the watchdog cannot reorder them.
         let calls = self.calls.as_deref().map(lock);
-        let (requests, packets) = self.consumer.take();
-        let counts = (requests.len(), packets.count());
+        let (requests, messages) = self.consumer.take();
+        let counts = (requests.len(), messages.len());
         if let Some(mut calls) = calls {
             if requests.len() > 0 && calls.deadline().is_none() {
                 self.now = ambient::now();
@@ -106,8 +106,24 @@ impl Local {
             calls.on_time(self.now);
         }
         self.polls.store(self.polls.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
-        packets.iter().for_each(|(slot, payload)| deliver(replica, now, address_of(slot), payload));
+        messages.for_each(|(slot, message)| deliver(replica, now, address_of(slot), message));
         counts
+    }
+
+    /// Takes what the node's own sessions have to send, and returns the packets for other members.
+    pub(crate) fn take_outgoing(&mut self) -> Option<Packets> {
+        let mut calls = lock(self.calls.as_ref()?);
+        calls.swap_local_messages(&mut self.own_messages);
+        calls.take_outgoing()
+    }
+
+    pub(crate) fn has_own_messages(&self) -> bool {
+        !self.own_messages.is_empty()
+    }
+
+    /// Passes the messages that [`Self::take_outgoing`] has kept to the replica.
+    pub(crate) fn deliver_own_messages(&mut self, replica: &mut Replica<impl StateMachine>, now: u64) {
+        self.own_messages.drain(..).for_each(|message| deliver(replica, now, NODE, message));
     }
 
     /// Passes a response to the node's own sessions. Returns whether it was for one of them.

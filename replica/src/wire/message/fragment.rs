@@ -3,16 +3,15 @@
 use crate::digest::HashChain;
 
 use super::{TAG_FRAGMENT, TAG_FRAGMENT_ACK};
-use crate::wire::fields::{MessageError, check_length, check_reserved, encode_length, split};
+use crate::wire::fields::{
+    MessageError, check_length, check_reserved, check_saturated_length, saturated_length, split,
+};
 use bytes::BufMut;
 use zerocopy::byteorder::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 /// Fragments in the initial window of a transfer, and in the response to a [`FragmentAck`].
 pub const WINDOW_FRAGMENTS: usize = 16;
-/// The longest command or fragment in one packet between a member and a client in its process. A command that fits is
-/// neither fragmented nor reassembled, which saves two copies. The packet's length must fit in 16 bits.
-pub(crate) const LOCAL_PACKET_BYTES_MAX: usize = 60 * 1024;
 /// The header length of a [`Fragment`].
 pub const FRAGMENT_HEADER_BYTES: usize = size_of::<FragmentHeader>();
 const _: () = assert!(FRAGMENT_HEADER_BYTES == 32 && size_of::<AckHeader>() == 24);
@@ -67,7 +66,7 @@ impl<'a> Fragment<'a> {
         let what = "part";
         let (header, bytes) = split::<FragmentHeader>(what, datagram)?;
         check_reserved(what, header.wants_ack <= 1 && header.reserved == [0; 2])?;
-        check_length(what, header.bytes.get(), bytes)?;
+        check_saturated_length(what, header.bytes.get(), bytes)?;
         let (total_bytes, offset) = (header.total_bytes.get(), header.offset.get());
         let within = !bytes.is_empty() && u64::from(offset) + bytes.len() as u64 <= u64::from(total_bytes);
         if !within {
@@ -79,14 +78,11 @@ impl<'a> Fragment<'a> {
     }
 
     /// Appends the datagram to `out`.
-    ///
-    /// # Panics
-    /// Panics if the fragment exceeds 65535 bytes.
     pub fn encode(&self, out: &mut impl BufMut) {
         let header = FragmentHeader {
             tag: TAG_FRAGMENT,
             wants_ack: self.asks.into(),
-            bytes: encode_length("part", self.bytes).expect("a fragment fits a datagram"),
+            bytes: saturated_length(self.bytes),
             total_bytes: self.total_bytes.into(),
             offset: self.offset.into(),
             attempt: self.attempt.into(),
@@ -123,7 +119,7 @@ pub fn window<'a>(
     })
 }
 
-/// A cumulative ack, from the leader for a command or from the client for a result. It also requests the next fragments.
+/// A client's cumulative ack for a result, which also requests the next fragments.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct FragmentAck {
     /// The session ID.

@@ -1,4 +1,4 @@
-//! Selective acks for the fragments of a command. They travel as a [`Fragment`] from the leader, and only on request.
+//! Selective acks for the fragments of a command. They travel as a [`Fragment`] from the leader.
 
 use std::ops::Range;
 
@@ -17,8 +17,7 @@ pub(crate) struct Sack {
 }
 
 impl Sack {
-    /// A flag in [`Fragment::attempt`]. A client sets it to request selective acks, and the leader sets it on
-    /// each such ack. Older releases only echo it.
+    /// A flag in [`Fragment::attempt`]. It marks the fragments of a command and their acks.
     pub(crate) const FLAG: u16 = 1 << 15;
     pub(crate) const BYTES: usize = 37;
 

@@ -91,9 +91,6 @@ proptest! {
         let sent = ClientRequest { client, request, attempt: 3, command: &body };
         let bytes = encoded(&sent);
         prop_assert_eq!(Packet::parse(&bytes), Ok(Packet::Request(sent)));
-        let mut copy = bytes.clone();
-        ClientRequest::set_attempt(&mut copy, 4);
-        prop_assert_eq!(Packet::parse(&copy), Ok(Packet::Request(ClientRequest { attempt: 4, ..sent })));
 
         let status = ReplyStatus::from_wire(status).unwrap();
         let reply = ClientReply {

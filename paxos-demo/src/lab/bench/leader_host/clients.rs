@@ -131,7 +131,6 @@ impl Clients {
     fn on_packet(&mut self, packet: &Packet<'_>, now: Instant) -> io::Result<()> {
         let id = match packet {
             Packet::Reply(reply) => reply.client,
-            Packet::FragmentAck(ack) => ack.client,
             Packet::Fragment(fragment) => fragment.client,
             _ => return Ok(()),
         };

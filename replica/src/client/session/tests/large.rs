@@ -1,7 +1,6 @@
 //! Tests of fragmented commands and results.
 
 use super::*;
-use crate::wire::message::Sack;
 use proptest::prelude::*;
 
 /// Starts a write that spans the given number of windows.
@@ -13,7 +12,7 @@ fn start_upload(group: &Group, windows: usize) -> (Session, Vec<u8>, Instant) {
     (session, command, now)
 }
 
-/// Returns the offset of the first queued fragment (`Packet::Fragment`), and whether the last one ends the command.
+/// Returns the offset of the first queued fragment, and whether the last one ends the command.
 fn window(group: &Group, session: &Session, command: &[u8]) -> (usize, bool) {
     let fragments: Vec<Fragment<'_>> = session
         .packets()
@@ -32,48 +31,30 @@ fn window(group: &Group, session: &Session, command: &[u8]) -> (usize, bool) {
     (fragments[0].offset as usize, last.offset as usize + last.bytes.len() == command.len())
 }
 
-/// Returns a cumulative ack (`Have`) for the given number of bytes.
-fn ack(session: &Session, ack: usize) -> Packet<'static> {
-    Packet::FragmentAck(FragmentAck { client: session.id(), request: session.request(), have: ack as u32 })
-}
-
 #[test]
-fn leader_without_sack_gets_one_window_per_ack() {
+fn upload_resumes_where_the_leader_says() {
     let group = group();
     let (mut session, command, now) = start_upload(&group, 3);
     assert_eq!(window(&group, &session, &command), (0, false));
     assert_eq!(session.sends(), 0, "nothing that could be applied");
-    let wait_step = Step::Wait(session.resend_at());
-    assert_eq!(session.on_packet(&group, &ack(&session, 5000), now), Step::Send, "some of it was lost");
-    assert_eq!(window(&group, &session, &command), (5000, false));
-    for ignored in [5000, 0, 4999, command.len(), usize::MAX] {
-        assert_eq!(session.on_packet(&group, &ack(&session, ignored), now), wait_step, "{ignored}");
+    for ignored in [command.len() + 1, usize::MAX] {
+        assert_eq!(
+            acknowledge(&group, &mut session, ignored, now),
+            Step::Wait(session.resend_at()),
+            "{ignored}"
+        );
     }
-    let unrelated = Packet::FragmentAck(FragmentAck { client: session.id() ^ 1, request: 1, have: 6000 });
-    assert_eq!(session.on_packet(&group, &unrelated, now), wait_step);
-    // A timeout sends a probe, after which the leader's ack may move backwards.
+    // A timeout sends a probe.
     assert_eq!(session.on_time(&group, now + RETRY), Step::Send);
     assert_eq!((window(&group, &session, &command), session.packets().count()), ((0, false), 1));
-    assert_eq!(session.on_packet(&group, &ack(&session, 100), now + RETRY), Step::Send);
-    assert_eq!(window(&group, &session, &command), (100, false));
     // The upload restarts at a new leader.
+    let now = now + RETRY;
     assert_eq!(session.on_reply(&group, &reply_to(&session, 1, ReplyStatus::NotLeader, 2), now), Step::Send);
     assert_eq!((session.target(), window(&group, &session, &command)), (2, (0, false)));
     let end = command.len() - 10_000;
-    assert_eq!(session.on_packet(&group, &ack(&session, end), now), Step::Send);
+    assert_eq!(acknowledge(&group, &mut session, end, now), Step::Send);
     assert_eq!((session.sends(), window(&group, &session, &command)), (1, (end, true)));
     assert_eq!(session.on_reply(&group, &reply_to(&session, 1, ReplyStatus::Ok, 2), now), Step::Done);
-}
-
-#[test]
-fn one_slow_ack_does_not_delay_all_later_retries() {
-    let group = group();
-    let (mut session, _, start) = start_upload(&group, 3);
-    let now = start + RETRY / 2;
-    for (bytes, interval) in [(5000, RETRY * 3 / 2), (10_000, RETRY)] {
-        assert_eq!(session.on_packet(&group, &ack(&session, bytes), now), Step::Send);
-        assert_eq!(session.resend_at(), now + interval);
-    }
 }
 
 #[test]
@@ -104,7 +85,7 @@ fn timeout_error(respond: impl Fn(&Group, &mut Session, &[u8], Instant)) -> Requ
 fn write_is_not_applied_before_last_fragment() {
     let try_again = |error| matches!(error, RequestError::TryAgain { .. });
     let send_last_fragment = |group: &Group, session: &mut Session, command: &[u8], now| {
-        assert_eq!(session.on_packet(group, &ack(session, command.len() - 1), now), Step::Send);
+        assert_eq!(acknowledge(group, session, command.len() - 1, now), Step::Send);
     };
     let refuse = |group: &Group, session: &mut Session, now| {
         session.on_reply(group, &reply_to(session, 1, ReplyStatus::TryAgain, 0), now);
@@ -247,11 +228,42 @@ fn command_is_fragmented_only_for_remote_members() {
     assert_eq!(reassemble(&start_write(1)), command);
 
     let mut session = start_write(0);
-    let whole = Packet::parse(&packet(&session)[HEADER_BYTES..]);
-    assert!(matches!(whole, Ok(Packet::Request(request)) if request.command == command));
+    assert_eq!(local_request(&group, &session), Some((1, 5000)));
     let redirect = reply_to(&session, 1, ReplyStatus::NotLeader, 1);
     assert_eq!(session.on_reply(&group, &redirect, now), Step::Send);
     assert_eq!((session.target(), reassemble(&session)), (1, command.to_vec()));
+    let redirect = ClientReply { view: View(1), ..reply_to(&session, 1, ReplyStatus::NotLeader, 0) };
+    assert_eq!(session.on_reply(&group, &redirect, now), Step::Send);
+    assert_eq!(local_request(&group, &session), Some((3, 5000)));
+}
+
+/// No checksum would show that a late fragment from an earlier leader belongs to another result.
+#[test]
+fn local_result_is_accepted_only_whole() {
+    let (group, mut session, now) = (group(), Session::<()>::new(0).with_local_member(0), Instant::now());
+    session.begin_as(&group, RequestKind::Read, b"get", now);
+    assert_eq!(announce(&group, &mut session, &[0; 5000], now), Step::Send);
+    assert!(matches!(session.local_message(&group, None), Some(LocalMessage::Ask(_))));
+    let (client, request) = (session.id(), session.request());
+    let fragment = |offset, bytes| {
+        Packet::Fragment(Fragment {
+            client,
+            request,
+            attempt: 0,
+            total_bytes: 5000,
+            offset,
+            asks: true,
+            bytes,
+        })
+    };
+    for late in [fragment(0, &[1; 2500][..]), fragment(2500, &[2; 2500])] {
+        assert!(matches!(session.on_packet(&group, &late, now), Step::Wait(_)));
+    }
+    let whole = fragment(0, &[7; 5000]);
+    assert_eq!(
+        (session.on_packet(&group, &whole, now), session.take_result(&whole)),
+        (Step::Done, vec![7; 5000])
+    );
 }
 
 const TOTAL: u32 = 40_000;
@@ -287,7 +299,7 @@ fn feed(events: Vec<(u8, u8, [u32; 3])>) {
         match kind {
             0 => announce(&group, &mut session, &data, now),
             1 => session.on_reply(&group, &reply_to(&session, request, ReplyStatus::NotLeader, member), now),
-            2 => session.on_packet(&group, &ack(&session, offset as usize), now),
+            2 => acknowledge(&group, &mut session, offset as usize, now),
             3..6 => session.on_packet(&group, &Packet::Fragment(fragment), now),
             6..12 => session.on_packet(&group, &Packet::parse(&sack).unwrap(), now),
             _ => {
@@ -317,13 +329,13 @@ fn reneged_fragments_are_resent() {
         other => panic!("{other:?}"),
     };
     let block = 4 * first(&session).end;
-    session.on_ack(&group, Some(0), &Sack { received: 0, ranges: [block..2 * block, 0..0, 0..0, 0..0] }, now);
+    session.on_ack(&group, 0, &Sack { received: 0, ranges: [block..2 * block, 0..0, 0..0, 0..0] }, now);
     // The leader now has the first block, but has discarded the second, which it had selectively acknowledged.
     let sack = Sack { received: block, ..Sack::default() };
-    session.on_ack(&group, Some(0), &sack, now);
+    session.on_ack(&group, 0, &sack, now);
     now += RETRY * 3;
     assert_eq!(session.on_time(&group, now), Step::Send);
-    assert_eq!(session.on_ack(&group, Some(0), &sack, now), Step::Send);
+    assert_eq!(session.on_ack(&group, 0, &sack, now), Step::Send);
     assert_eq!(first(&session).start, block);
 }
 
@@ -342,7 +354,7 @@ fn lost_acks_do_not_inflate_the_round_trip_time() {
             assert_eq!(session.on_time(&group, now), Step::Send);
         }
         now += Duration::from_micros(100);
-        if session.on_ack(&group, Some(0), &sack, now) != Step::Send {
+        if session.on_ack(&group, 0, &sack, now) != Step::Send {
             return assert!(round > 2);
         }
     }
