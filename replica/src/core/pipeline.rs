@@ -10,6 +10,7 @@ use super::batcher::{Batch, Batcher, Batching};
 use super::context::{Context, NEVER};
 use super::executor::hang_timeout_ns;
 use super::group_commit::{GroupCommit, LastGroup};
+use super::large::SHORT_ENTRY_BYTES;
 use super::peers::Peers;
 use super::sessions::Caller;
 use super::stages::Stages;
@@ -41,6 +42,8 @@ pub(crate) struct Pipeline {
     backlog: VecDeque<BackloggedWrite>,
     backlog_ops: u64,
     backlog_bytes: usize,
+    /// The number of commands in the backlog that are longer than [`SHORT_ENTRY_BYTES`].
+    long_commands: usize,
     /// Limits the admitted uploads together with the backlog, so that a slow group commits them before they time out.
     upload_window: usize,
     resized_at: u64,
@@ -66,6 +69,7 @@ impl Pipeline {
             backlog,
             backlog_ops: 0,
             backlog_bytes: 0,
+            long_commands: 0,
             upload_window: *UPLOAD_WINDOW_BYTES.start(),
             resized_at: 0,
             batcher,
@@ -116,7 +120,9 @@ impl Pipeline {
         let ops = (BACKLOG_WINDOWS * ctx.config.window_ops).saturating_sub(self.backlog_ops);
         // Writes of one op do not count against the window, so that they cannot starve uploads.
         let waiting = (self.backlog_ops as usize - self.backlog.len()) * self.batcher.fragment_bytes();
-        (ops as usize * self.batcher.fragment_bytes() / 2).min(self.upload_window.saturating_sub(waiting))
+        // Shorter commands enter even a full window. So does one long command at a time, or they would starve it.
+        let window = self.upload_window.saturating_sub(waiting).max(usize::from(self.long_commands == 0));
+        (ops as usize * self.batcher.fragment_bytes() / 2).min(window)
     }
 
     pub(crate) fn keeps_up(&self, ctx: &Context) -> bool {
@@ -188,6 +194,7 @@ impl Pipeline {
         if accepts {
             self.backlog_ops += ops as u64;
             self.backlog_bytes += command.len();
+            self.long_commands += usize::from(command.len() > SHORT_ENTRY_BYTES);
             self.backlog.push_back(BackloggedWrite {
                 caller,
                 command: command.to_vec(),
@@ -244,6 +251,7 @@ impl Pipeline {
         {
             self.backlog_ops -= ops;
             self.backlog_bytes -= command.len();
+            self.long_commands -= usize::from(command.len() > SHORT_ENTRY_BYTES);
             self.batch(ctx, state, since, caller, &command);
         }
     }

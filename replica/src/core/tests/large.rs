@@ -189,6 +189,17 @@ fn long_local_commands_wait_for_their_turn() {
 }
 
 #[test]
+fn shorter_commands_do_not_starve_a_long_one() {
+    let (mut replica, shorter) = (leading(3), set(&"v".repeat(60_000)));
+    for client in 1..=100 {
+        assert_eq!(replies(&submit_locally(&mut replica, NODE, client, 1, &shorter)), []);
+    }
+    let long = set(&"v".repeat(100_000));
+    assert_eq!(replies(&submit_locally(&mut replica, NODE, 101, 1, &long)), []);
+    assert_eq!(replies(&submit_locally(&mut replica, NODE, 102, 1, &long)).len(), 1, "one at a time");
+}
+
+#[test]
 fn invalid_fragments_are_rejected() {
     let mut replica = leading(3);
     let fragment = |total_bytes, offset, bytes: &'static [u8], wants_ack| Fragment {
