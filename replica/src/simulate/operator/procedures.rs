@@ -143,7 +143,8 @@ impl Operator {
         }
         self.count(Case::AddedTakenIndex);
         match self.command(TIMEOUT_MS, |group| group.add_learner(member, address))? {
-            Some(_) if self.with(is_voter) => {
+            // After a fork, the group that has responded may never have had this member.
+            Some(_) if self.with(|site, world| is_voter(site, world) && !site.oracle.may_fork) => {
                 Err(Violation::new("C24", member, "is moved by the addition of a learner"))
             }
             _ => Ok(()),

@@ -4,11 +4,13 @@ use std::io::ErrorKind;
 
 use tokio::sync::oneshot::error::TryRecvError;
 
+use super::site::Site;
 use super::writes::{ADD_DATA, DELETE_DATA, TOUCH_DATA};
 use super::{Operator, SECOND_MS};
 use crate::client::queue::Mode;
 use crate::machine::RequestKind;
 use crate::simulate::fault_profile::Odds;
+use crate::simulate::world::World;
 use crate::simulate::{Checked, Violation};
 use crate::storage::files::Files;
 
@@ -131,9 +133,12 @@ impl Operator {
         )?;
         for member in members {
             // Readiness would also wait for an earlier fault of the state machine to expire.
-            let has_rejoined = self.wait_until(PATIENCE_MS, |site, world| {
+            let is_back = |site: &Site, world: &World| {
                 site.replica(world, member).is_some_and(|it| it.is_normal() && it.lacks_space_for().is_none())
-            })?;
+            };
+            // A new leader whose cluster.toml was restored may lack the member's name.
+            let has_rejoined = self.wait_until(PATIENCE_MS, is_back)?
+                || self.with(Site::update_config_files) && self.wait_until(PATIENCE_MS, is_back)?;
             Self::require(member, has_rejoined, "does not rejoin when there is room")?;
         }
         self.repair()
