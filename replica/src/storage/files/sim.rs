@@ -138,7 +138,7 @@ impl SimFiles {
 
     /// Returns the directory as the next process finds it, and makes every operation on this one fail. Unlike
     /// [`Self::kill`], this also stops the destructors of the old process from changing files.
-    #[cfg(feature = "simulation")]
+    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn after_crash(&self) -> Self {
         let next = self.fork();
         self.disk().stopped = true;
@@ -196,7 +196,7 @@ impl SimFiles {
     }
 
     /// Changes a bit on the device, which open files then read too.
-    #[cfg(feature = "simulation")]
+    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn flip_bit(&self, name: &str, rng: &mut Rng) {
         let disk = &mut *self.disk();
         let bytes = &mut disk.inodes[disk.names[name]].bytes;
