@@ -144,14 +144,14 @@ impl<M: StateMachine> Replica<M> {
         if is_waiting {
             self.ctx.send(from, PeerMessage::NotNormal { nonce, recovering });
         }
-        if self.has_synced_log() {
+        if self.has_synced_log() && !self.awaits_replacement() {
             self.peers[from].activity.may_copy_log = self.state.has_log();
             self.ctx.send(
                 from,
                 PeerMessage::SyncedLogReport { nonce, view: self.state.view(), log: self.log_report() },
             );
         } else if self.ctx.config.durable {
-            self.ctx.send(from, PeerMessage::LogReport { nonce, log: self.log_report() });
+            self.ctx.send(from, PeerMessage::LogReport { nonce, log: self.log_for_recovery() });
         }
         if is_waiting {
             return;
@@ -302,6 +302,21 @@ impl<M: StateMachine> Replica<M> {
             self.start_auto_recovery();
         }
         waited >= AUTO_RECOVERY_WAITS * self.ctx.config.lost_after_ns
+    }
+
+    /// Whether this member has no state, and cannot form a group because a voter that it needs has started as a replacement (D6).
+    fn awaits_replacement(&self) -> bool {
+        self.state.role() == Role::Forming
+            && self.state.last_op() == OpNumber(0)
+            && !self.may_start_view()
+            && self.peers.unseen_initial_voters(&self.ctx).iter().any(|voter| self.peers[voter].is_admitted())
+    }
+
+    /// Returns the report from which a recovery learns whether this member can vote. An intact log would suggest that the
+    /// group needs no operator.
+    pub(super) fn log_for_recovery(&self) -> LogReport {
+        let log = self.log_report();
+        if self.awaits_replacement() { LogReport { state: LogState::Incomplete, ..log } } else { log }
     }
 
     pub(crate) fn log_report(&self) -> LogReport {

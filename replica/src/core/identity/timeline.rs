@@ -8,6 +8,7 @@ use crate::core::{Action, Replica, Role, ViewChangeReason};
 use crate::machine::StateMachine;
 use crate::wire::batch;
 use crate::wire::history::Timeline;
+use crate::wire::identity::Identity;
 use crate::wire::recovery::{RecoveryRequest, RecoveryStatus};
 
 impl<M: StateMachine> Replica<M> {
@@ -43,7 +44,7 @@ impl<M: StateMachine> Replica<M> {
             last_op_time_ms,
             committed_time_ms,
             removed: self.addresses().removed_by(self.state.last_op()).mask(),
-            identity: self.identity(),
+            identity: Identity { log: self.log_for_recovery(), ..self.identity() },
         }
     }
 

@@ -152,6 +152,30 @@ fn replacement(meta: ReplicaMeta) -> Replica {
     Replica::start(0, config, StoredState::Nothing).unwrap()
 }
 
+/// The new member waits for a voter that has never run, and the replacement for a group that it can copy.
+#[test]
+fn new_member_that_waits_for_a_replacement_reports_that_it_cannot_vote() {
+    let mut replica = bootstrapping(ReplicaConfig { durable: true, waits_for_all: true, ..config(0, 3) });
+    let status = |replica: &mut Replica| {
+        replica
+            .on_recovery_request(crate::wire::recovery::RecoveryRequest { nonce: 1, resume: None }, true)
+            .identity
+            .log
+            .state
+    };
+    complete_handshake(&mut replica, 0, 1);
+    assert_eq!(status(&mut replica), LogState::Intact, "the last voter may still come");
+    let mut identity = replica.identity_of(id(2), INCARNATION, REPLACEMENT);
+    identity.log.state = LogState::Incomplete;
+    replica.on_member_heard(0, id(2), INCARNATION);
+    replica.on_peer_message(0, id(2), INCARNATION, replica.introduction(identity, None));
+    replica.on_peer_message(0, id(2), INCARNATION, PeerMessage::Recovery { nonce: 1, view: View(0) });
+    let actions = drain(&mut replica);
+    let reports = select!(sent(&actions, 2), PeerMessage::LogReport { log, .. } => log.state);
+    assert_eq!(reports.collect::<Vec<_>>(), [LogState::Incomplete]);
+    assert_eq!((replica.role(), status(&mut replica)), (RoleName::Forming, LogState::Incomplete));
+}
+
 #[test]
 fn replacement_skips_views_before_recovery() {
     let mut lost = meta_with(&[INCARNATION]);
