@@ -76,7 +76,18 @@ class Runs:
 
 
 # The steps, by prefix, whose runs are compared only with each other.
-SELF_CONTAINED = ("sizes", "leaseless", "reads", "encryption-cost", "defaults-", "interfaces", "stalls", "synced-peers", "adapters-raft")
+SELF_CONTAINED = (
+    "sizes",
+    "leaseless",
+    "reads",
+    "encryption-cost",
+    "defaults-",
+    "peak-",
+    "interfaces",
+    "stalls",
+    "synced-peers",
+    "adapters-raft",
+)
 
 
 class Series:

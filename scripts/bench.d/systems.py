@@ -11,6 +11,8 @@ RAFT_STEPS = {
 # The unit, the field of a run, and the divisor that converts the field to the unit.
 BANDWIDTH, RATE = ("MB/s", "mb_per_second", 1), ("writes/s", THROUGHPUT, 1)
 P50_MS, P99_MS = ("p50 ms", P50, 1000), ("p99 ms", P99, 1000)
+PEAK_STEPS = ["peak-64b", "peak-own-64b", "peak-own-1k", "peak-recycled", "peak-recycled-own"]
+EMBEDDED_PEAK_STEP = "peak-embedded"
 PEER_METRICS = {
     "peers-single-rtt0": [RATE, P50_MS, P99_MS],
     "peers-64b-x64": [RATE, P99_MS],
@@ -40,6 +42,19 @@ def synced_peers(series: Series) -> Rows:
     for setting, runs in series.runs("synced-peers").group_by("clients"):
         ours, raft, openraft = (runs.where(system=name) for name in ("ebpf", "raft-tcp", "openraft"))
         yield [*setting, median(ours, P50), ratio(ours, raft), ratio(ours, raft, CPU), ratio(ours, openraft)]
+
+
+def peaks(series: Series) -> Rows:
+    yield ["disks", "log", "clients", "value, bytes", "Electrode, writes/s", "versus raft-rs", "versus openraft"]
+    for step in PEAK_STEPS:
+        conditions = ["own, 1 ms" if "own" in step else "shared", "recycled" if "recycled" in step else "new"]
+        for (clients, size), runs in series.runs(step).group_by("clients", "payload_bytes"):
+            ours, raft, openraft = (runs.where(system=name) for name in ("ebpf", "raft-tcp", "openraft"))
+            yield [*conditions, f"{clients:,}", f"{size:,}", median(ours), ratio(ours, raft), ratio(ours, openraft)]
+    rate = "writes_per_second"
+    for (writers,), runs in series.runs(EMBEDDED_PEAK_STEP).group_by("writers"):
+        ours, openraft = (runs.where(system=name) for name in ("ebpf", "openraft"))
+        yield ["shared", "new", f"{writers:,}, embedded", "-", median(ours, rate), "-", ratio(ours, openraft, rate)]
 
 
 def stalls(series: Series) -> Rows:

@@ -142,6 +142,7 @@ TABLES: dict[str, tuple[Callable[[Series], Rows] | None, list[str]]] = {
     "embedded": (deployments.embedded, deployments.EMBEDDED_STEPS),
     "raft-rs": (systems.raft_rs, list(systems.RAFT_STEPS)),
     "omnipaxos": (systems.omnipaxos, ["adapters-omnipaxos"]),
+    "peaks": (systems.peaks, [*systems.PEAK_STEPS, systems.EMBEDDED_PEAK_STEP]),
     "synced-peers": (systems.synced_peers, ["synced-peers"]),
     "stalls": (systems.stalls, ["stalls"]),
     "peers": (systems.peers, list(systems.PEER_METRICS)),
