@@ -144,14 +144,17 @@ impl<M: StateMachine> Replica<M> {
         if is_waiting {
             self.ctx.send(from, PeerMessage::NotNormal { nonce, recovering });
         }
-        if self.has_synced_log() && !self.awaits_replacement() {
+        if self.awaited_replacements().contains(from) {
+            // Any other member might resume because of this report, although this one can still vote (D10).
+            self.ctx.send(from, PeerMessage::LogReport { nonce, log: self.log_for_recovery() });
+        } else if self.has_synced_log() {
             self.peers[from].activity.may_copy_log = self.state.has_log();
             self.ctx.send(
                 from,
                 PeerMessage::SyncedLogReport { nonce, view: self.state.view(), log: self.log_report() },
             );
         } else if self.ctx.config.durable {
-            self.ctx.send(from, PeerMessage::LogReport { nonce, log: self.log_for_recovery() });
+            self.ctx.send(from, PeerMessage::LogReport { nonce, log: self.log_report() });
         }
         if is_waiting {
             return;
@@ -304,19 +307,25 @@ impl<M: StateMachine> Replica<M> {
         waited >= AUTO_RECOVERY_WAITS * self.ctx.config.lost_after_ns
     }
 
-    /// Whether this member has no state, and cannot form a group because a voter that it needs has started as a replacement (D6).
-    fn awaits_replacement(&self) -> bool {
-        self.state.role() == Role::Forming
+    /// Returns the voters that keep this member, which has no state, from forming a group because they have started as replacements (D6).
+    fn awaited_replacements(&self) -> ReplicaSet {
+        let is_waiting = self.ctx.config.durable
+            && self.state.role() == Role::Forming
             && self.state.last_op() == OpNumber(0)
-            && !self.may_start_view()
-            && self.peers.unseen_initial_voters(&self.ctx).iter().any(|voter| self.peers[voter].is_admitted())
+            && !self.may_start_view();
+        let replacements = self.peers.matching(|peer| is_waiting && peer.is_provisional_replacement());
+        self.peers.unseen_initial_voters(&self.ctx).intersection(replacements)
     }
 
     /// Returns the report from which a recovery learns whether this member can vote. An intact log would suggest that the
     /// group needs no operator.
     pub(super) fn log_for_recovery(&self) -> LogReport {
         let log = self.log_report();
-        if self.awaits_replacement() { LogReport { state: LogState::Incomplete, ..log } } else { log }
+        if self.awaited_replacements().is_empty() {
+            log
+        } else {
+            LogReport { state: LogState::Incomplete, ..log }
+        }
     }
 
     pub(crate) fn log_report(&self) -> LogReport {

@@ -51,6 +51,11 @@ impl Peer {
         self.admission.storage_id != 0
     }
 
+    /// Returns whether the admitted process is a replacement that cannot vote yet.
+    pub(crate) fn is_provisional_replacement(&self) -> bool {
+        self.admitted.provisional.is_some_and(|(storage_id, _)| crate::core::is_replacement(storage_id))
+    }
+
     pub(crate) fn storage_id(&self) -> u32 {
         self.admission.storage_id
     }

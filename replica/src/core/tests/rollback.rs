@@ -152,28 +152,28 @@ fn replacement(meta: ReplicaMeta) -> Replica {
     Replica::start(0, config, StoredState::Nothing).unwrap()
 }
 
-/// The new member waits for a voter that has never run, and the replacement for a group that it can copy.
+/// The new member waits for a voter that has never run, and the replacement for a group that it can copy. No other member
+/// may get that report, because it could then resume beside a quorum (D10).
 #[test]
-fn new_member_that_waits_for_a_replacement_reports_that_it_cannot_vote() {
-    let mut replica = bootstrapping(ReplicaConfig { durable: true, waits_for_all: true, ..config(0, 3) });
-    let status = |replica: &mut Replica| {
-        replica
-            .on_recovery_request(crate::wire::recovery::RecoveryRequest { nonce: 1, resume: None }, true)
-            .identity
-            .log
-            .state
-    };
-    complete_handshake(&mut replica, 0, 1);
-    assert_eq!(status(&mut replica), LogState::Intact, "the last voter may still come");
-    let mut identity = replica.identity_of(id(2), INCARNATION, REPLACEMENT);
-    identity.log.state = LogState::Incomplete;
-    replica.on_member_heard(0, id(2), INCARNATION);
-    replica.on_peer_message(0, id(2), INCARNATION, replica.introduction(identity, None));
-    replica.on_peer_message(0, id(2), INCARNATION, PeerMessage::Recovery { nonce: 1, view: View(0) });
-    let actions = drain(&mut replica);
-    let reports = select!(sent(&actions, 2), PeerMessage::LogReport { log, .. } => log.state);
-    assert_eq!(reports.collect::<Vec<_>>(), [LogState::Incomplete]);
-    assert_eq!((replica.role(), status(&mut replica)), (RoleName::Forming, LogState::Incomplete));
+fn new_member_tells_only_a_replacement_that_it_cannot_vote() {
+    use LogState::{Incomplete, Intact};
+    for (storage_id, expected) in [(REPLACEMENT, Incomplete), (5, Intact)] {
+        let mut replica = bootstrapping(ReplicaConfig { durable: true, waits_for_all: true, ..config(0, 3) });
+        let request = crate::wire::recovery::RecoveryRequest { nonce: 1, resume: None };
+        complete_handshake(&mut replica, 0, 1);
+        assert_eq!(replica.on_recovery_request(request, true).identity.log.state, Intact);
+        let mut identity = replica.identity_of(id(2), incarnation_of(2), storage_id);
+        identity.log.state = Incomplete;
+        replica.on_member_heard(0, id(2), incarnation_of(2));
+        replica.on_peer_message(0, id(2), incarnation_of(2), replica.introduction(identity, None));
+        for (peer, expected) in [(2, expected), (1, Intact)] {
+            let actions = deliver(&mut replica, 0, peer, PeerMessage::Recovery { nonce: 1, view: View(0) });
+            let reports = select!(sent(&actions, peer), PeerMessage::LogReport { log, .. } => log.state);
+            assert_eq!(reports.collect::<Vec<_>>(), [expected]);
+        }
+        assert_eq!(replica.on_recovery_request(request, true).identity.log.state, expected);
+        assert_eq!(replica.role(), RoleName::Forming);
+    }
 }
 
 #[test]
