@@ -23,8 +23,8 @@ use super::peers::WINDOW_DATAGRAMS_MIN;
 use crate::wire::batch;
 
 /// A group leaves once this many such groups would keep the leader busy for a sync. The leader's time is only a part of
-/// a group's round trip, which also takes that of the followers and the clients.
-const GROUPS_PER_SYNC: f64 = 5.0;
+/// a group's round trip, which also takes that of the followers and the clients. With more groups, a load that one sync serves best is split.
+const GROUPS_PER_SYNC: f64 = 3.0;
 /// Writes are held only while a commit takes at most this many syncs.
 const COMMIT_SYNCS_MAX: u64 = 2;
 /// The weight of a new sample in the smoothed times is one in this many.
