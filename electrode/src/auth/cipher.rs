@@ -112,13 +112,14 @@ impl Cipher {
         is_authentic
     }
 
-    /// Writes the encrypted payload of a Prepare to `out`, and updates the header.
+    /// Appends the encrypted payload of a Prepare to `out`, and updates the header.
     pub(crate) fn encrypt_prepare(&mut self, header: &mut Header, payload: &[u8], out: &mut Vec<u8>) {
-        payload.clone_into(out);
-        let envelope = self.encrypt(Position::of(header).as_bytes(), out);
+        let start = out.len();
+        out.extend_from_slice(payload);
+        let envelope = self.encrypt(Position::of(header).as_bytes(), &mut out[start..]);
         out.extend_from_slice(envelope.as_bytes());
         header.leader_epoch |= EPOCH_ENCRYPTED;
-        header.payload_bytes = (out.len() as u16).into();
+        header.payload_bytes = ((out.len() - start) as u16).into();
     }
 
     /// Writes the plaintext of a Prepare to `out`. Returns whether it is authentic.
@@ -193,6 +194,7 @@ mod tests {
         PlantedBug::FixedSalt.with_active(|| {
             let mut sender = cipher();
             (0..2).for_each(|_| sender.encrypt_prepare(&mut header, b"hello", &mut out));
+            out.drain(..out.len() / 2);
         });
         let hex: String = out.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(hex, "2d6fd2b70a000000000000000000000000010000009ad001e222dad0692ee3128e82eee4cf");

@@ -124,11 +124,11 @@ impl Endpoint {
     /// Queues the first transmission of a round, in a GSO batch if it is eligible.
     #[inline]
     pub(super) fn queue_round(&mut self, round: &Round, payload: &[u8]) {
-        self.with_prepare(round, payload, |endpoint, (header, payload)| {
-            if !endpoint.add_to_gso_batch(round, header, payload) {
-                endpoint.queue_prepares(round, &[(header, payload)], 1);
-            }
-        });
+        if !self.add_to_gso_batch(round, payload) {
+            self.with_prepare(round, payload, |endpoint, prepare| {
+                endpoint.queue_prepares(round, &[prepare], 1)
+            });
+        }
     }
 
     fn queue_retransmission(&mut self, round: &Round, targets: ReplicaSet, payload: &[u8]) {
@@ -222,16 +222,9 @@ impl Endpoint {
         payload: &[u8],
         queue: impl FnOnce(&mut Self, Datagram<'_>) -> T,
     ) -> T {
-        let batch = Batch {
-            view: self.gate.view(),
-            first: round.first,
-            last: round.last,
-            round_tag: round.tag,
-            leader_epoch: self.gate.epoch(),
-        };
-        let mut header =
-            self.sender.origin.prepare(&batch, round.commit, round.targets, payload.len() as u16);
+        let mut header = self.prepare_header(round, payload);
         let mut buffer = std::mem::take(&mut self.encryption.buffer);
+        buffer.clear();
         let payload = self.encryption.for_members().map_or(payload, |cipher| {
             cipher.encrypt_prepare(&mut header, payload, &mut buffer);
             &buffer
@@ -239,6 +232,17 @@ impl Endpoint {
         let queued = queue(self, (header, payload));
         self.encryption.buffer = buffer;
         queued
+    }
+
+    fn prepare_header(&self, round: &Round, payload: &[u8]) -> Header {
+        let batch = Batch {
+            view: self.gate.view(),
+            first: round.first,
+            last: round.last,
+            round_tag: round.tag,
+            leader_epoch: self.gate.epoch(),
+        };
+        self.sender.origin.prepare(&batch, round.commit, round.targets, payload.len() as u16)
     }
 
     /// Assigns the next sequence number, by which receivers detect replays (U9).

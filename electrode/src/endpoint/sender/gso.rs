@@ -13,6 +13,7 @@ use crate::abi::{
     EPOCH_HEADER_TAG, EPOCH_SOCKET_REPLY, FLAG_ACK_LATER, FLAG_PADDED, GSO_SEGMENTS_MAX, HEADER_BYTES,
     Header, JUMBO_MTU,
 };
+use crate::auth::PREPARE_OVERHEAD_BYTES;
 use crate::config::{Backend, Hook, UdpSend};
 use crate::net::socket::GSO_BYTES_MAX;
 use crate::types::{OpNumber, ReplicaSet};
@@ -103,23 +104,24 @@ impl Endpoint {
         self.sender.gso.is_on = enabled && self.config.backend != Backend::Udp(UdpSend::Sendto);
     }
 
-    /// Adds a Prepare to the GSO batch. Returns `false` if it is not eligible.
-    pub(super) fn add_to_gso_batch(&mut self, round: &Round, header: Header, payload: &[u8]) -> bool {
+    /// Adds a Prepare to the GSO batch, and encrypts it there. Returns `false` if it is not eligible.
+    pub(super) fn add_to_gso_batch(&mut self, round: &Round, payload: &[u8]) -> bool {
+        let bytes = payload.len() + self.encryption.for_members().map_or(0, |_| PREPARE_OVERHEAD_BYTES);
         // An independent round needs its own ack, but only a batch's last Prepare gets one.
-        if !self.sender.gso.is_on || round.independent || payload.len() > self.path_payload_bytes() {
+        if !self.sender.gso.is_on || round.independent || bytes > self.path_payload_bytes() {
             return false;
         }
-        if !self.sender.gso.accepts(round, payload.len()) {
+        if !self.sender.gso.accepts(round, bytes) {
             self.queue_segments(true);
         }
+        let mut header = self.prepare_header(round, payload);
         let GsoBatch { segments, payloads, .. } = &mut self.sender.gso;
-        segments.push(Segment {
-            round: *round,
-            header,
-            payload: payloads.len()..payloads.len() + payload.len(),
-        });
+        match self.encryption.for_members() {
+            Some(cipher) => cipher.encrypt_prepare(&mut header, payload, payloads),
+            None => payloads.extend_from_slice(payload),
+        }
+        segments.push(Segment { round: *round, header, payload: payloads.len() - bytes..payloads.len() });
         assert!(segments.len() <= GSO_SEGMENTS_MAX, "F12: a GSO batch has too many segments");
-        payloads.extend_from_slice(payload);
         true
     }
 
