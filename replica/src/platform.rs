@@ -1,8 +1,10 @@
 //! The replica's system calls that differ between Linux and macOS. See also `electrode::internal::sys`.
 
+mod alarm;
 mod event_fd;
 mod loopback;
 
+pub(crate) use alarm::Alarm;
 pub(crate) use event_fd::EventFd;
 pub(crate) use loopback::loopback_ports;
 pub(crate) use os::{allocate, lower_thread_priority, set_direct_io, sync_file_system, volatile_file_system};

@@ -8,6 +8,7 @@ use super::Endpoint;
 use crate::backend::Wake;
 use crate::clock::yield_was_contended;
 use crate::error::{Error, Result};
+use crate::net::socket::Queue;
 use crate::sys::Poller;
 use crate::words::GateState;
 
@@ -125,6 +126,26 @@ impl Endpoint {
     /// counts it as events when it decides whether to [busy-poll](crate::config::EndpointConfig::busy_poll).
     pub fn count_events(&mut self, events: usize) {
         self.events_since_wait = self.events_since_wait.saturating_add(events);
+    }
+
+    /// Stops or resumes waking for the clients' receive queue. Polls still receive its datagrams.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Io`] if the system call fails.
+    #[doc(hidden)]
+    pub fn mute_clients(&mut self, is_muted: bool) -> Result<()> {
+        // A wait has not looked at a muted queue.
+        self.empty_queues = [false; 2];
+        let Some((poller, clients)) = self.poller.as_ref().zip(self.socket.receiver(Queue::Clients)) else {
+            return Ok(());
+        };
+        poller.mute(clients.as_fd(), is_muted).map_err(Error::io("watching a descriptor"))
+    }
+
+    /// Makes the next wait busy-poll, however many events came before, because a response is due within a round trip.
+    pub(crate) fn expect_response(&mut self) {
+        self.events_since_wait = 1;
     }
 
     /// Returns whether the kernel has counted a quorum that the next poll will report, even with a budget of

@@ -131,7 +131,7 @@ impl BatchSocket {
         self.receiver(Queue::Members).expect("a simulated network has no socket")
     }
 
-    fn receiver(&self, queue: Queue) -> Option<&Socket> {
+    pub(crate) fn receiver(&self, queue: Queue) -> Option<&Socket> {
         match &self.io {
             Io::Kernel(port) => port.receiver(queue),
             Io::Simulated(_) => None,

@@ -33,6 +33,13 @@ impl Poller {
         .map(drop)
     }
 
+    /// Stops or resumes reporting a source that was added.
+    pub(crate) fn mute(&self, source: BorrowedFd<'_>, is_muted: bool) -> io::Result<()> {
+        use rustix::event::epoll::{EventData, EventFlags, modify};
+        let events = if is_muted { EventFlags::empty() } else { EventFlags::IN };
+        Ok(modify(self, source, EventData::new_u64(source.as_raw_fd() as u64), events)?)
+    }
+
     /// Waits until a source is readable or `timeout` elapses.
     pub(crate) fn wait(&self, timeout: Duration) -> io::Result<Ready> {
         // SAFETY: all-zero is a valid epoll_event.

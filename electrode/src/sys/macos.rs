@@ -57,6 +57,11 @@ impl Poller {
         .map(drop)
     }
 
+    /// Does nothing, because this system has no separate queue for clients.
+    pub(crate) fn mute(&self, _: BorrowedFd<'_>, _: bool) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Waits until a source is readable or `timeout` elapses.
     pub(crate) fn wait(&self, timeout: Duration) -> io::Result<Ready> {
         // SAFETY: all-zero is a valid `kevent`.

@@ -242,6 +242,10 @@ impl Transport {
     /// Queues a message that may be lost, duplicated or reordered, such as a heartbeat. It does not wait behind a large transfer.
     /// A message that does not fit in a datagram is sent reliably with [`Self::send`].
     pub fn send_unreliable(&mut self, to: ReplicaId, message: &[u8]) -> bool {
+        if self.leader.is_some() {
+            // Reads may wait for the responses to a leader's heartbeats, which need no sync.
+            self.endpoint.expect_response();
+        }
         self.peers.get_mut(to).is_some_and(|peer| peer.send_unreliable(wire::MESSAGE, message))
             || self.send(to, message)
     }

@@ -32,10 +32,6 @@ impl Packets {
         })
     }
 
-    pub(crate) fn count(&self) -> usize {
-        self.packets.len()
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
         self.packets.is_empty()
     }

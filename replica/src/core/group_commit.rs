@@ -9,8 +9,8 @@
 //! for a fraction of a sync, until the writes of the last group have been followed by as many new ones. It backs off
 //! if they do not come, as under a load with a fixed rate.
 //!
-//! Holding makes the stages take turns: nobody sends, applies or replies during the sync. So a group leaves as soon as the
-//! leader's measured time for that many ops reaches a fraction of a sync. A larger load then forms several groups, which
+//! Holding makes the stages take turns: nobody sends, applies or replies during the sync. So a busy leader sends a group as soon as
+//! its measured time for that many ops reaches a fraction of its shortest sync. A larger load then forms several groups, which
 //! overlap. Nothing is held at all while a commit takes much longer than a sync, as with distant followers or fast disks.
 //!
 //! [`GroupCommit`] is the leader's part, and [`SyncDelay`] the follower's.
@@ -23,8 +23,14 @@ use super::peers::WINDOW_DATAGRAMS_MIN;
 use crate::wire::batch;
 
 /// A group leaves once this many such groups would keep the leader busy for a sync. The leader's time is only a part of
-/// a group's round trip, which also takes that of the followers and the clients. With more groups, a load that one sync serves best is split.
-const GROUPS_PER_SYNC: f64 = 3.0;
+/// a group's round trip, which also takes that of the followers and the clients.
+const GROUPS_PER_SYNC: f64 = 5.0;
+/// A leader that is busy for less than this share of the time has too little work to overlap, and one sync serves its load best.
+const BUSY_SHARE_MIN: f64 = 0.25;
+/// A pause counts towards that time for at most this many syncs.
+const IDLE_SYNCS_MAX: u64 = 4;
+/// The shortest sync grows by one part in this many with each longer one, so that it follows a disk that has become slower.
+const SHORTEST_SYNC_MEMORY: u64 = 128;
 /// Writes are held only while a commit takes at most this many syncs.
 const COMMIT_SYNCS_MAX: u64 = 2;
 /// The weight of a new sample in the smoothed times is one in this many.
@@ -71,11 +77,16 @@ pub(super) struct GroupCommit {
     /// When the last sync and the last commit were recorded. The batches of a group can report them one by one.
     synced_at: u64,
     committed_at: u64,
-    /// Decaying sums of the leader's time for its ops, and of their number.
+    /// Decaying sums of the leader's time for its ops, of their number, and of the time in which they passed.
     work_ns: f64,
     work_ops: f64,
+    elapsed_ns: f64,
+    /// The shortest recent sync. It stands for the part of a sync that does not depend on the bytes, which each further group pays again.
+    shortest_sync_ns: u64,
     /// Whether the last group was sent because of its size.
     is_overlapping: bool,
+    /// Whether ops were queued when the last sync ended.
+    had_queued: bool,
     /// When all waits after the last sync end.
     waits_until: u64,
     wait: Option<Wait>,
@@ -95,14 +106,9 @@ impl GroupCommit {
         self.sync_ns > 0 && self.commit_ns <= COMMIT_SYNCS_MAX * self.sync_ns
     }
 
-    /// Returns how long after its sending a group is unlikely to be synced anywhere.
-    pub(crate) fn earliest_sync_ns(&self) -> u64 {
-        self.sync_ns * 7 / 8
-    }
-
-    /// Whether queued ops wait for the last group's sync, and further ops would hardly end that wait.
-    pub(crate) fn awaits_sync(&self) -> bool {
-        self.is_active() && !self.is_sending && !self.is_overlapping
+    /// Whether ops wait for the last group's sync or are expected to, and further ops would hardly end that wait.
+    pub(crate) fn awaits_sync(&self, has_queued: bool) -> bool {
+        (has_queued || self.had_queued) && self.is_active() && !self.is_sending && !self.is_overlapping
     }
 
     /// Whether the queued ops are the rest of a group, so that even a batch that is not full must follow at once.
@@ -112,10 +118,15 @@ impl GroupCommit {
 
     /// Records that the leader has synced `synced_ops` ops, the last of them `sync_ns` after it was sent.
     pub(crate) fn on_synced(&mut self, now: u64, sync_ns: u64, synced_ops: u64, queued_ops: u64) {
+        let before = self.synced_at;
         if std::mem::replace(&mut self.synced_at, now) != now {
+            let forgotten_ns = self.shortest_sync_ns + self.shortest_sync_ns.div_ceil(SHORTEST_SYNC_MEMORY);
+            self.shortest_sync_ns = if forgotten_ns == 0 { sync_ns } else { sync_ns.min(forgotten_ns) };
             smooth(&mut self.sync_ns, sync_ns);
+            self.had_queued = queued_ops > 0;
             let decay = 1.0 - 1.0 / SMOOTHING as f64;
             (self.work_ns, self.work_ops) = (self.work_ns * decay, self.work_ops * decay);
+            self.elapsed_ns = self.elapsed_ns * decay + (now - before).min(IDLE_SYNCS_MAX * sync_ns) as f64;
             // Any wait below one sync beats two groups that take turns.
             self.waits_until = now + sync_ns.min(self.sync_ns) * 3 / 4;
             self.wait = (self.groups_without_wait == 0).then_some(Wait {
@@ -152,7 +163,8 @@ impl GroupCommit {
             return None;
         }
         let work_ns = ops as f64 * self.work_ns / self.work_ops.max(1.0);
-        let is_large = work_ns * GROUPS_PER_SYNC >= self.sync_ns as f64;
+        let is_large = work_ns * GROUPS_PER_SYNC >= self.shortest_sync_ns as f64
+            && self.work_ns >= self.elapsed_ns * BUSY_SHARE_MIN;
         if !is_large {
             if last == LastGroup::Syncing {
                 return Some(NEVER);

@@ -93,13 +93,9 @@ impl Pipeline {
         self.held_until
     }
 
-    /// If writes wait for the last group, returns the earliest time at which that is expected to be synced.
-    pub(crate) fn holds_writes_until(&self) -> Option<u64> {
-        let is_holding = self.has_queued() && self.groups.awaits_sync();
-        self.in_flight
-            .front()
-            .filter(|_| is_holding)
-            .map(|(_, sent_at)| sent_at + self.groups.earliest_sync_ns())
+    /// Returns whether writes wait for the last group, or are expected to arrive and do so.
+    pub(crate) fn holds_writes(&self) -> bool {
+        !self.in_flight.is_empty() && self.groups.awaits_sync(self.has_queued())
     }
 
     pub(crate) fn has_queued(&self) -> bool {

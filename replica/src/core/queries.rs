@@ -121,9 +121,9 @@ impl<M: StateMachine> Replica<M> {
         self.state.stored_op() < self.state.last_op()
     }
 
-    /// See [`Pipeline::holds_writes_until`](super::pipeline::Pipeline::holds_writes_until).
-    pub(crate) fn holds_writes_until(&self) -> Option<u64> {
-        self.pipeline.holds_writes_until()
+    /// See [`Pipeline::holds_writes`](super::pipeline::Pipeline::holds_writes).
+    pub(crate) fn holds_writes(&self) -> bool {
+        self.pipeline.holds_writes()
     }
 
     /// Returns the number of linearizable reads that this replica has accepted as the leader.

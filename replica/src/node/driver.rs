@@ -19,6 +19,7 @@ mod pacing;
 mod path_mtu;
 mod persistence;
 mod read_cache;
+mod relay;
 mod reload;
 mod repair;
 mod room;

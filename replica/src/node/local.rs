@@ -13,7 +13,6 @@ use electrode::internal::clock::yield_was_contended;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use crate::client::packets::Packets;
 use crate::client::queue::Queue;
 use crate::client::session::LocalMessage;
 use crate::util::lock;
@@ -29,6 +28,9 @@ const POLLS_PER_YIELD: usize = 8;
 /// A client that sent this many messages in a row does not wait to batch with others.
 const SOLE_CLIENT_THRESHOLD: usize = 8;
 
+/// Responses, each with the slot of its client.
+pub(super) type Replies = Vec<(usize, Vec<u8>)>;
+
 /// The clients' end of the transport.
 #[derive(Clone, Debug)]
 pub struct LocalTransport(Arc<Shared>);
@@ -36,7 +38,7 @@ pub struct LocalTransport(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     queue: Arc<Queue>,
-    replies: Mutex<Packets>,
+    replies: Mutex<Replies>,
     /// Wakes [`LocalTransport::dispatch_responses`].
     replied: Notify,
     slots: Mutex<Slots>,
@@ -93,15 +95,11 @@ impl LocalTransport {
     }
 
     /// Moves the replica's responses to the completion queue.
-    pub(super) fn complete(&self, new: &mut Packets) {
+    pub(super) fn complete(&self, new: &mut Replies) {
         if new.is_empty() {
             return;
         }
-        match &mut *lock(&self.0.replies) {
-            replies if replies.is_empty() => std::mem::swap(replies, new),
-            replies => new.iter().for_each(|(slot, reply)| replies.push(slot, reply)),
-        }
-        new.clear();
+        lock(&self.0.replies).append(new);
         self.0.replied.notify_one();
     }
 
@@ -154,22 +152,21 @@ impl LocalTransport {
     /// Dispatches responses to the clients, forever. Spawn it on their runtime, where wake-ups are cheaper than from the replica's thread.
     /// `yield_now` yields to the runtime, like tokio's `yield_now`.
     pub async fn dispatch_responses<F: Future>(self, yield_now: fn() -> F) {
-        let mut replies = Packets::default();
+        let mut replies = Replies::new();
         loop {
             self.0.replied.notified().await;
             std::mem::swap(&mut *lock(&self.0.replies), &mut replies);
+            // The count is 0 if the only client has taken its response directly.
+            let is_light_load = replies.len() <= LIGHT_LOAD_MAX;
             {
                 let slots = lock(&self.0.slots);
-                for (slot, reply) in replies.iter() {
+                for (slot, reply) in replies.drain(..) {
                     if let Some(Some(client)) = slots.senders.get(slot) {
                         // The client may have disconnected.
-                        let _ = client.send(reply.to_vec());
+                        let _ = client.send(reply);
                     }
                 }
             }
-            // The count is 0 if the only client has taken its response directly.
-            let is_light_load = replies.count() <= LIGHT_LOAD_MAX;
-            replies.clear();
             if is_light_load {
                 self.poll_for_more(yield_now).await;
             }
@@ -250,10 +247,8 @@ impl LocalClient {
         }
         self.transport.ring();
         let mut replies = lock(&self.transport.0.replies);
-        let own = replies.iter().next().filter(|(slot, _)| *slot == self.slot && replies.count() == 1);
-        let reply = own?.1.to_vec();
-        replies.clear();
-        Some(reply)
+        let is_alone = replies.len() == 1;
+        replies.pop_if(|(slot, _)| is_alone && *slot == self.slot).map(|(_, reply)| reply)
     }
 
     /// How long this client may busy-poll for its next request, if it is the only active one.
@@ -349,9 +344,9 @@ mod tests {
         };
         assert!((1..SOLE_CLIENT_THRESHOLD).all(|_| ping(&mut first).is_none()));
         assert_eq!(ping(&mut first).unwrap(), b"ping");
-        lock(&transport.0.replies).push(second.slot, b"late");
+        lock(&transport.0.replies).push((second.slot, b"late".into()));
         assert_eq!(
-            (ping(&mut first), lock(&transport.0.replies).count()),
+            (ping(&mut first), lock(&transport.0.replies).len()),
             (None, 2),
             "both are left for the dispatcher"
         );

@@ -92,7 +92,7 @@ fn hang_timeout(driver: &Driver) -> Duration {
 /// Closes the log and publishes the stop. The driver is dropped on another thread, because dropping it runs
 /// application code, which may hang.
 fn close(
-    LoopExit { mut driver, outcome, thread }: LoopExit,
+    LoopExit { mut driver, outcome, mut threads }: LoopExit,
     mut control: Option<Control>,
     status: &watch::Sender<Status>,
     watchdog: &mut Watchdog,
@@ -138,7 +138,7 @@ fn close(
         }
     }
     let wait = if is_hung { Duration::ZERO } else { timeout };
-    if thread.is_some_and(|mut thread| thread.join_within(wait).is_none()) && is_in_job {
+    if threads.iter_mut().any(|thread| thread.join_within(wait).is_none()) && is_in_job {
         watchdog.warn("the state machine hangs, so its thread and its state are left behind");
     }
 }

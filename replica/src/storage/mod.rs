@@ -183,6 +183,12 @@ pub trait Storage: Send {
     /// Starts writing the batches that are queued.
     fn start_writing(&mut self);
 
+    /// Like [`Self::start_writing`], but returns the write for the caller to perform, if no other one is running.
+    fn take_write(&mut self) -> Option<disk::OwnWrite> {
+        self.start_writing();
+        None
+    }
+
     /// Returns the status. After a background error, this and all other calls fail (D5).
     fn poll(&mut self) -> Result<Status, StorageError>;
 

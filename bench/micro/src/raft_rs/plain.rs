@@ -14,7 +14,7 @@ use electrode::config::EndpointConfig;
 use electrode::transport::{Config, Incoming, Transport};
 use electrode::{Endpoint, WakePolicy};
 use protobuf::Message as _;
-use raft::eraftpb::Message;
+use raft::eraftpb::{Message, MessageType};
 use raft::{RawNode, StateRole};
 use rustix::event::{EventfdFlags, eventfd};
 
@@ -72,6 +72,10 @@ impl SocketNode {
     pub fn send(&mut self, messages: Vec<Message>) {
         for message in &messages {
             let to = member_of(message.to).expect("node IDs map to replica IDs");
+            if self.tcp.is_some() && message.msg_type == MessageType::MsgHeartbeat {
+                // As in the adapter, the leader polls for the responses.
+                self.busy_poll.on_events(1);
+            }
             self.buffer.clear();
             message.write_to_vec(&mut self.buffer).expect("a message has no required fields");
             match &mut self.tcp {

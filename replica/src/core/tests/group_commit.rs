@@ -129,8 +129,13 @@ fn wait_covers_all_batches_of_the_last_group() {
 }
 
 #[test]
+fn mostly_idle_leader_keeps_one_group_per_sync() {
+    assert!((40..=41).contains(&next_group(&mut leader_after_group(40, 40 * 6 * US), SYNC_NS)));
+}
+
+#[test]
 fn group_size_follows_the_measured_work() {
-    for (op_ns, expected) in [(10 * US, 34), (50 * US, 7), (SYNC_NS, 1)] {
+    for (op_ns, expected) in [(10 * US, 20), (50 * US, 4), (SYNC_NS, 1)] {
         let mut leader = leader_after_group(40, 40 * op_ns);
         // The second group leaves during the sync of the first.
         for ops in [(); 2].map(|()| next_group(&mut leader, SYNC_NS)) {

@@ -21,7 +21,7 @@ use crate::client::queue::{Consumer, Request};
 use crate::client::session::LocalMessage;
 use crate::core::{NODE, Replica};
 use crate::machine::StateMachine;
-use crate::node::local::LocalTransport;
+use crate::node::local::{LocalTransport, Replies};
 use crate::util::lock;
 use crate::wire::message::{ClientRequest, Packet};
 
@@ -50,7 +50,7 @@ pub(crate) struct Local {
     pub status: Option<StatusPublisher>,
     /// The number of polls so far. While it increases, the watchdog knows that the driver is handling request timeouts.
     pub polls: Arc<AtomicU64>,
-    replies: Packets,
+    replies: Replies,
     /// The view whose leader `calls` currently sends requests to.
     view: Option<View>,
     /// The time of the current step. It is only read, and only updated, while calls are in flight.
@@ -60,7 +60,7 @@ pub(crate) struct Local {
 impl Local {
     pub(crate) fn new(requests_max: usize) -> io::Result<Self> {
         let consumer = Consumer::new(requests_max)?;
-        let (transport, replies) = (LocalTransport::new(consumer.queue.clone()), Packets::default());
+        let (transport, replies) = (LocalTransport::new(consumer.queue.clone()), Replies::new());
         Ok(Self {
             transport,
             consumer,
@@ -136,7 +136,7 @@ impl Local {
     pub(crate) fn reply<'a>(&mut self, to: SocketAddr, payloads: impl Iterator<Item = &'a [u8]>) {
         let IpAddr::V4(address) = to.ip() else { return };
         if let Some(slot) = address.to_bits().checked_sub(1) {
-            payloads.for_each(|payload| self.replies.push(slot as usize, payload));
+            self.replies.extend(payloads.map(|payload| (slot as usize, payload.to_vec())));
         } else if let Some(mut calls) = self.calls.as_deref().map(lock) {
             payloads.flat_map(Packet::parse).for_each(|packet| _ = calls.on_packet(&packet, self.now));
         }

@@ -16,6 +16,7 @@ use crate::core::Replica;
 use crate::core::plant::PlantedBug;
 use crate::machine::StateMachine;
 use crate::machine::on_disk::Directories;
+use crate::storage::disk::OwnWrite;
 use crate::storage::{
     Completion, HistoryRecord, KernelLog, Request, Status, Storage, StorageError, SyncPolicy, SyncStatus,
 };
@@ -78,6 +79,8 @@ pub(super) struct Persistence {
     pub acks_early: bool,
     /// Until when the queued writes wait for the rest of their group. It is decided again in each step.
     pub delayed_until: Option<u64>,
+    /// Whether the queued writes wait for the end of this step, because the run loop may then [perform them itself](super::relay).
+    pub waits_for_loop: bool,
     sync_policy: Option<SyncPolicy>,
     handled_sync: Option<SyncStatus>,
     pinned_log: Option<KernelLog>,
@@ -106,6 +109,7 @@ impl Persistence {
             replay_end: replica.log().last_op(),
             acks_early,
             delayed_until: None,
+            waits_for_loop: false,
             sync_policy: None,
             handled_sync: None,
             pinned_log,
@@ -194,9 +198,20 @@ impl Persistence {
 
     pub(crate) fn start_writing(&mut self, replica: &Replica<impl StateMachine>, now: u64) {
         self.delayed_until = if self.acks_early { None } else { replica.sync_delayed_until(now) };
-        if self.delayed_until.is_none() {
+        if self.delayed_until.is_none() && !self.waits_for_loop {
             self.storage.start_writing();
         }
+    }
+
+    /// Starts the writes that have waited for the run loop. If it `can_write`, it may get them back to perform them.
+    pub(super) fn end_wait_for_loop(&mut self, can_write: bool) -> Option<OwnWrite> {
+        if std::mem::take(&mut self.waits_for_loop) && self.delayed_until.is_none() {
+            if can_write {
+                return self.storage.take_write();
+            }
+            self.storage.start_writing();
+        }
+        None
     }
 }
 

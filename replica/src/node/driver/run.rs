@@ -5,8 +5,10 @@
 //! doorbell](crate::node::local::LocalTransport::ring) of the local transport runs a few driver steps itself,
 //! which is called an *inline turn*. It locks the driver only for that turn, so a busy client thread delays
 //! neither timers nor packets.
+//!
+//! With durability `disk`, *the driver's thread* is whichever of [two threads](super::relay) has the loop.
 
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -14,8 +16,11 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
+use super::relay::Relay;
+use super::sleep::NAP_MAX;
 use super::work::{Host, Work};
 use super::{Driver, DriverError, POLL_BUDGET, io_error, step};
+use crate::platform::Alarm;
 use crate::util::lock;
 
 /// The maximum number of steps in one inline turn. It is limited because the calling thread has its own clients to serve.
@@ -37,6 +42,9 @@ pub(super) struct Shared {
     pub running_job: AtomicU64,
     /// The sequence number of a job that has run too long. That job must end after its current state machine call.
     pub overdue_job: AtomicU64,
+    /// A copy of the endpoint's descriptor.
+    pub readiness: OwnedFd,
+    pub relay: Option<Relay>,
 }
 
 pub(super) struct Slot {
@@ -46,34 +54,48 @@ pub(super) struct Slot {
     parked_until: Option<Instant>,
     /// The error or panic of an inline turn. The driver's thread ends the loop with it.
     inline_failure: Option<Outcome>,
+    /// When a client thread last tried to run the driver inline.
+    rung_at: Option<Instant>,
+    is_napping: bool,
+    jobs: u64,
 }
 
 impl Shared {
-    fn new(driver: Driver) -> Self {
-        let slot = Mutex::new(Slot { driver: Some(driver), parked_until: None, inline_failure: None });
-        Self { slot, running_job: AtomicU64::new(0), overdue_job: AtomicU64::new(0) }
-    }
-
     pub(crate) fn take(&self) -> Driver {
         lock(&self.slot).driver.take().expect("taken once")
     }
 
-    /// Runs the event loop. `control` is called before each step, and returns the maximum sleep after that
-    /// step, or `None` to stop.
+    /// Runs the event loop whenever this thread has it. `control` is called before each step, and returns the maximum sleep after that
+    /// step, or `None` to stop. Returns `None` if another thread has ended the loop.
     pub(crate) fn run(
         &self,
+        mut is_spare: bool,
         control: &mut dyn FnMut(&mut Driver) -> Option<Duration>,
-    ) -> Result<(), DriverError> {
-        run_loop(DriverLock { shared: self, guard: None, jobs: 0 }, control)
-            .or_else(|error| error.map_or(Ok(()), Err))
+    ) -> Option<Result<(), DriverError>> {
+        loop {
+            // Only a closed descriptor makes the wait fail, and this thread must not end a loop that it does not have.
+            if is_spare && !self.relay.as_ref()?.wait().expect("the alarm is open") {
+                return None;
+            }
+            match run_loop(DriverLock { shared: self, guard: None }, control) {
+                Ok(TurnEnd::Relayed) => is_spare = true,
+                Ok(TurnEnd::Stopped) => return Some(Ok(())),
+                Err(error) => return error.map(Err),
+            }
+        }
     }
+}
+
+enum TurnEnd {
+    Stopped,
+    /// The spare thread has taken the loop.
+    Relayed,
 }
 
 /// The lock that the driver's thread holds on the driver. It is released while application code runs.
 struct DriverLock<'a> {
     shared: &'a Shared,
     guard: Option<MutexGuard<'a, Slot>>,
-    jobs: u64,
 }
 
 impl DriverLock<'_> {
@@ -84,10 +106,11 @@ impl DriverLock<'_> {
     /// Runs `job` with the driver unlocked, and passes it a check for whether it is overdue. Fails if the standby
     /// has ended the loop meanwhile.
     fn run_unlocked(&mut self, job: impl FnOnce(&dyn Fn() -> bool)) -> Result<(), Option<DriverError>> {
-        self.jobs += 1;
-        self.shared.running_job.store(self.jobs, Ordering::Relaxed);
+        self.slot().jobs += 1;
+        let number = self.slot().jobs;
+        self.shared.running_job.store(number, Ordering::Relaxed);
         self.guard = None;
-        job(&|| self.shared.overdue_job.load(Ordering::Relaxed) == self.jobs);
+        job(&|| self.shared.overdue_job.load(Ordering::Relaxed) == number);
         self.shared.running_job.store(0, Ordering::Relaxed);
         if self.slot().driver.is_some() { Ok(()) } else { Err(None) }
     }
@@ -110,52 +133,73 @@ impl Host for DriverLock<'_> {
 fn run_loop(
     mut host: DriverLock<'_>,
     control: &mut dyn FnMut(&mut Driver) -> Option<Duration>,
-) -> Result<(), Option<DriverError>> {
-    let (driver, mut rung_at) = (host.driver(), None);
-    // A copy of the endpoint's descriptor, if the driver may run inline.
-    let readiness = driver.local.as_ref().map(|_| driver.endpoint.fd().try_clone_to_owned());
-    let readiness = readiness.transpose().map_err(io_error("dup"))?;
+) -> Result<TurnEnd, Option<DriverError>> {
+    let Shared { readiness, relay, .. } = host.shared;
     loop {
         let slot = host.slot();
         let (was_parked, inline_failure) = (slot.parked_until.take().is_some(), slot.inline_failure.take());
+        let has_napped = std::mem::take(&mut slot.is_napping);
         let driver = host.driver();
         if was_parked {
             driver.endpoint.wake_up();
             driver.unpark();
         }
         if let Some(outcome) = inline_failure {
-            return Ok(outcome.unwrap_or_else(|panic| resume_unwind(panic))?);
+            return Ok(outcome.unwrap_or_else(|panic| resume_unwind(panic)).map(|()| TurnEnd::Stopped)?);
         }
-        let Some(sleep_max) = control(driver) else { return Ok(()) };
+        if has_napped {
+            driver.endpoint.mute_clients(false).map_err(DriverError::from)?;
+        }
+        if has_napped && driver.all_actions_executed() {
+            // The size of the next group is derived from the writes that had arrived when the sync ended.
+            let now = driver.begin_step();
+            driver.take_events(now, POLL_BUDGET)?;
+        }
+        let Some(sleep_max) = control(driver) else { return Ok(TurnEnd::Stopped) };
         driver.poll_reload();
-        let Some((timeout, wake_policy)) = step(&mut host)? else { continue };
-        let driver = host.driver();
-        let nap = if driver.all_actions_executed() { driver.sleep.nap } else { Some(timeout) };
-        if let Some((storage, nap)) = driver.persistence.storage.fd().zip(nap) {
-            // Packets and local requests stay queued, so they must not end this sleep.
-            driver.endpoint.flush().map_err(DriverError::from)?;
-            sleep(storage, nap.min(timeout).min(sleep_max))?;
-            if driver.all_actions_executed() {
-                // The size of the next group is derived from the writes that had arrived when the sync ended.
-                let now = driver.begin_step();
-                driver.take_events(now, POLL_BUDGET)?;
-            }
+        driver.persistence.waits_for_loop = relay.as_ref().is_some_and(Relay::has_spare);
+        let plan = step(&mut host)?;
+        let Slot { driver: Some(driver), parked_until, rung_at, is_napping, .. } = host.slot() else {
+            return Err(None);
+        };
+        let Some((mut timeout, wake_policy)) = plan.map(|(timeout, policy)| (timeout.min(sleep_max), policy))
+        else {
+            _ = driver.persistence.end_wait_for_loop(false);
             continue;
+        };
+        if !driver.all_actions_executed() {
+            _ = driver.persistence.end_wait_for_loop(false);
+            if let Some(storage) = driver.persistence.storage.fd() {
+                // Packets and local requests stay queued during a save, so they must not end this sleep.
+                driver.endpoint.flush().map_err(DriverError::from)?;
+                sleep(storage, timeout)?;
+                continue;
+            }
         }
-        let (timeout, local) = (timeout.min(sleep_max), &mut driver.local);
-        if local.as_ref().is_some_and(|local| local.transport.was_rung()) {
-            rung_at = Some(Instant::now());
+        *is_napping = driver.sleep.is_nap;
+        if *is_napping {
+            driver.endpoint.mute_clients(true).map_err(DriverError::from)?;
+            timeout = timeout.min(NAP_MAX);
         }
-        let is_idle = local.as_mut().is_none_or(|local| local.consumer.park());
-        if let Some((readiness, rung_at)) = readiness.as_ref().zip(rung_at) {
+        if driver.local.as_ref().is_some_and(|local| local.transport.was_rung()) {
+            *rung_at = Some(Instant::now());
+        }
+        let is_idle = driver.local.as_mut().is_none_or(|local| local.consumer.park());
+        let write = driver.persistence.end_wait_for_loop(is_idle && !driver.replica.has_reads());
+        if let Some((write, relay)) = write.zip(relay.as_ref()) {
+            *parked_until = Some(Instant::now() + timeout);
+            let may_sleep = driver.endpoint.prepare_to_sleep(Duration::ZERO, wake_policy);
+            let timeout = if may_sleep.map_err(DriverError::from)? { timeout } else { Duration::ZERO };
+            host.guard = None;
+            relay.offer(timeout);
+            if !write.run(|| relay.reclaim()) {
+                return Ok(TurnEnd::Relayed);
+            }
+        } else if let Some(rung_at) = rung_at {
             let busy_poll = if rung_at.elapsed() > INLINE_PRIORITY { timeout } else { Duration::ZERO };
-            host.slot().parked_until = Some(Instant::now() + timeout);
+            *parked_until = Some(Instant::now() + timeout);
             if is_idle
-                && host
-                    .driver()
-                    .endpoint
-                    .prepare_to_sleep(busy_poll, wake_policy)
-                    .map_err(DriverError::from)?
+                && driver.endpoint.prepare_to_sleep(busy_poll, wake_policy).map_err(DriverError::from)?
             {
                 host.guard = None;
                 sleep(readiness, timeout)?;
@@ -180,7 +224,7 @@ pub(super) fn sleep(readiness: impl AsFd, timeout: Duration) -> Result<(), Drive
 
 /// Runs a parked driver on this thread. Returns whether the driver's thread can stay parked.
 fn inline_turn(slot: &mut Slot) -> bool {
-    let Slot { driver: Some(driver), parked_until: Some(until), inline_failure: None } = slot else {
+    let Slot { driver: Some(driver), parked_until: Some(until), inline_failure: None, .. } = slot else {
         return false;
     };
     match catch_unwind(AssertUnwindSafe(|| driver.inline_steps(*until))) {
@@ -191,10 +235,31 @@ fn inline_turn(slot: &mut Slot) -> bool {
 }
 
 impl Driver {
+    /// Opens the descriptors that [`Self::share`] needs.
+    pub(super) fn open_wake_ups(&self) -> std::io::Result<(OwnedFd, Option<Alarm>)> {
+        let has_log_thread = self.replica.config().durable && self.persistence.status.sync.is_none();
+        let alarm = if has_log_thread { Alarm::new(self.endpoint.fd())? } else { None };
+        Ok((self.endpoint.fd().try_clone_to_owned()?, alarm))
+    }
+
     /// Makes the driver shareable, and lets client threads run it inline.
-    pub(super) fn share(self) -> Arc<Shared> {
+    pub(super) fn share(self, (readiness, alarm): (OwnedFd, Option<Alarm>)) -> Arc<Shared> {
         let transport = self.local.as_ref().map(|local| local.transport.clone());
-        let shared = Arc::new(Shared::new(self));
+        let slot = Slot {
+            driver: Some(self),
+            parked_until: None,
+            inline_failure: None,
+            rung_at: None,
+            is_napping: false,
+            jobs: 0,
+        };
+        let shared = Arc::new(Shared {
+            slot: Mutex::new(slot),
+            running_job: AtomicU64::new(0),
+            overdue_job: AtomicU64::new(0),
+            readiness,
+            relay: alarm.map(Relay::new),
+        });
         if let Some(transport) = transport {
             let shared = Arc::clone(&shared);
             transport.set_inline_runner(move || {

@@ -16,10 +16,10 @@ const LOG_WAKE_DIVISOR: u64 = 4;
 /// A follower is idle after this many empty polls.
 const IDLE_POLLS: u32 = 8;
 
-/// The limits of a nap. A shorter one saves no wake-up, and the longest bounds the delay of the first read after a pause.
-const NAP: std::ops::RangeInclusive<u64> = 100_000..=1_000_000;
+/// The longest nap, which bounds the delay of the first read after a pause.
+pub(super) const NAP_MAX: Duration = Duration::from_millis(2);
 /// A leader that gets more events than this in one step has few wake-ups to save.
-const NAP_EVENTS_MAX: usize = 4;
+const NAP_EVENTS_MAX: usize = 32;
 /// The leader takes no nap for this long after a read.
 const READ_PRIORITY_NS: u64 = 1_000_000_000;
 
@@ -47,13 +47,13 @@ pub(super) struct SleepPlanner {
     pub busy_poll: Duration,
     /// The number of reads so far, and when it last grew.
     reads: (u64, u64),
-    /// If set, only the storage may end the planned sleep within this time.
-    pub nap: Option<Duration>,
+    /// Whether the planned sleep is a *nap*, which the datagrams of clients do not end.
+    pub is_nap: bool,
 }
 
 impl SleepPlanner {
     pub(crate) fn new(log_slots: u32, busy_poll: Duration) -> Self {
-        Self { log_slots: log_slots.into(), idle_polls: 0, busy_poll, reads: (0, 0), nap: None }
+        Self { log_slots: log_slots.into(), idle_polls: 0, busy_poll, reads: (0, 0), is_nap: false }
     }
 
     /// Returns whether the follower polls on a timer and need not be woken for each op.
@@ -66,13 +66,11 @@ impl SleepPlanner {
     }
 
     /// While a leader holds writes for their group, a further write gains nothing from waking it.
-    fn plan_nap(&mut self, replica: &Replica<impl StateMachine>, now: u64) -> Option<Duration> {
+    fn may_nap(&mut self, replica: &Replica<impl StateMachine>, now: u64) -> bool {
         if replica.reads_accepted() != self.reads.0 {
             self.reads = (replica.reads_accepted(), now);
         }
-        let nap_ns = replica.holds_writes_until()?.saturating_sub(now).min(*NAP.end());
-        (NAP.contains(&nap_ns) && now >= self.reads.1 + READ_PRIORITY_NS)
-            .then(|| Duration::from_nanos(nap_ns))
+        replica.holds_writes() && now >= self.reads.1 + READ_PRIORITY_NS
     }
 
     /// Returns the sleep after a step with this many `events`, or `None` if the next step is due. `retry_at` is the next timer of
@@ -86,11 +84,11 @@ impl SleepPlanner {
         retry_at: Option<Instant>,
     ) -> Option<(Duration, WakePolicy)> {
         // A sync takes too long to be worth the CPU time of polling.
-        let is_waiting = replica.is_storing() || replica.holds_writes_until().is_some();
+        let is_waiting = replica.is_storing() || replica.holds_writes();
         let awaits_sync = replica.syncs_each_write() && is_waiting && !replica.has_reads();
         endpoint.set_busy_poll(if awaits_sync { Duration::ZERO } else { self.busy_poll });
         let now = endpoint.now_ns();
-        self.nap = self.plan_nap(replica, now).filter(|_| awaits_sync && events <= NAP_EVENTS_MAX);
+        self.is_nap = self.may_nap(replica, now) && awaits_sync && events <= NAP_EVENTS_MAX;
         let until_deadline = [replica.next_deadline(), persistence.delayed_until]
             .into_iter()
             .flatten()

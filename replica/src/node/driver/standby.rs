@@ -4,12 +4,13 @@
 //! application code itself, but unlocks the driver for that time. The standby thread checks periodically, and
 //! takes over the event loop if the same job (a run of state machine calls) is in progress for a whole check interval.
 
-use std::os::fd::OwnedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::channel;
 use std::time::Duration;
 
+use super::relay::Relay;
 use super::run::{Outcome, Shared, sleep};
 use super::{Driver, DriverError, io_error};
 use crate::client::queue::set_owner_thread;
@@ -25,8 +26,8 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(25);
 pub(crate) struct LoopExit {
     pub driver: Driver,
     pub outcome: Outcome,
-    /// The loop's thread, which may still be in a job.
-    pub(in crate::node) thread: Option<AppThread<Result<(), DriverError>>>,
+    /// The loop's threads, which may still be in a job or a sync.
+    pub(in crate::node) threads: Vec<AppThread<()>>,
 }
 
 impl Driver {
@@ -41,28 +42,39 @@ impl Driver {
         let config = self.replica.config();
         let name = format!("electrode-node-{}", config.me);
         let interval = Duration::from_nanos(config.heartbeat_ns / 2).clamp(POLL_INTERVAL, CHECK_INTERVAL_MAX);
-        let (readiness, standby) = (self.endpoint.fd().try_clone_to_owned(), std::thread::current().id());
-        let shared = self.share();
-        let (loop_shared, mut loop_control) = (Arc::clone(&shared), control.clone());
-        let run = move || {
-            set_owner_thread(standby);
-            loop_shared.run(&mut loop_control)
-        };
-        let (readiness, mut thread) = match readiness.and_then(|fd| Ok((fd, AppThread::spawn(name, run)?))) {
-            Ok(started) => started,
+        let failed = |error| Ok(Err(io_error("starting the node's threads")(error)));
+        let shared = match self.open_wake_ups() {
+            Ok(wake_ups) => self.share(wake_ups),
             Err(error) => {
-                let outcome = Ok(Err(io_error("starting the node's thread")(error)));
-                return Some(LoopExit { driver: shared.take(), outcome, thread: None });
+                return Some(LoopExit { driver: self, outcome: failed(error), threads: Vec::new() });
             }
         };
+        let ((sender, outcomes), standby, mut threads) = (channel(), std::thread::current().id(), Vec::new());
+        // The spare thread starts first, so that no thread has the loop if either fails to start.
+        for is_spare in [true, false].into_iter().skip(shared.relay.is_none().into()) {
+            let (shared, mut control, ended) = (Arc::clone(&shared), control.clone(), sender.clone());
+            let run = move || {
+                set_owner_thread(standby);
+                let outcome = catch_unwind(AssertUnwindSafe(|| shared.run(is_spare, &mut control)));
+                outcome.transpose().into_iter().for_each(|outcome| _ = ended.send(outcome));
+            };
+            match AppThread::spawn(name.clone(), run) {
+                Ok(thread) => threads.push(thread),
+                Err(error) => {
+                    _ = sender.send(failed(error));
+                    break;
+                }
+            }
+        }
         let (mut last_job, mut seen_at) = (0, clock.now());
         let (driver, outcome) = loop {
-            if let Some(outcome) = thread.join_within(interval) {
+            if let Ok(outcome) = outcomes.recv_timeout(interval) {
                 break (shared.take(), outcome);
             }
             if should_abandon() {
                 let release = move || {
-                    thread.join_within(Duration::MAX);
+                    _ = outcomes.recv();
+                    shared.relay.iter().for_each(Relay::end);
                     shared.take().release(())
                 };
                 let _ = AppThread::spawn("electrode-release".into(), release);
@@ -73,7 +85,7 @@ impl Driver {
                 (last_job, seen_at) = (job, now);
             } else if job != 0
                 && now - seen_at >= interval
-                && let Some(ended) = drive_during_job(&shared, job, &readiness, &mut |driver| {
+                && let Some(ended) = drive_during_job(&shared, job, &mut |driver| {
                     should_abandon();
                     control(driver)
                 })
@@ -81,7 +93,8 @@ impl Driver {
                 break ended;
             }
         };
-        Some(LoopExit { driver, outcome, thread: Some(thread) })
+        shared.relay.iter().for_each(Relay::end);
+        Some(LoopExit { driver, outcome, threads })
     }
 
     /// Returns how long to sleep, or `None` to stop.
@@ -93,6 +106,7 @@ impl Driver {
         self.local.iter_mut().for_each(|local| _ = local.consumer.park());
         self.unpark();
         self.endpoint.wake_up();
+        _ = self.persistence.end_wait_for_loop(false);
         let Some(sleep_max) = control(self) else { return Ok(None) };
         self.poll_reload();
         let timeout = self.step()?.map_or(Duration::ZERO, |(timeout, _)| timeout);
@@ -105,7 +119,6 @@ impl Driver {
 fn drive_during_job(
     shared: &Shared,
     job: u64,
-    readiness: &OwnedFd,
     control: &mut dyn FnMut(&mut Driver) -> Option<Duration>,
 ) -> Option<(Driver, Outcome)> {
     shared.overdue_job.store(job, Ordering::Relaxed);
@@ -121,7 +134,7 @@ fn drive_during_job(
         // During a save, packets stay in the socket and keep it readable.
         let reads_socket = driver.all_actions_executed();
         drop(slot);
-        if reads_socket { sleep(readiness, timeout).ok()? } else { std::thread::sleep(timeout) }
+        if reads_socket { sleep(&shared.readiness, timeout).ok()? } else { std::thread::sleep(timeout) }
     }
     None
 }

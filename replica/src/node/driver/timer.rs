@@ -13,6 +13,7 @@ pub(super) struct StepTimer {
     pub start_ns: u64,
     pub sent: Histogram,
     pub applied: Histogram,
+    pub last_job_ns: u64,
     applied_op: OpNumber,
     /// When the last flush with ops or replies ended.
     flushed_ns: u64,

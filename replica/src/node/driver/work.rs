@@ -20,6 +20,8 @@ const VIEW_CHANGE_SLICE: Duration = Duration::from_micros(100);
 const CALLS_PER_CHECK: u32 = 16;
 /// The maximum number of jobs between two sends. More than one is useful, because applying ops can unblock reads and tasks.
 const JOBS_MAX: usize = 3;
+/// A job of this length takes about as long as waking the log's thread, so a write gains nothing from overlapping with it.
+const SHORT_JOB_NS: u64 = 50_000;
 
 /// Provides access to a driver and runs its application work: directly, with the driver unlocked, or in simulated time.
 pub(super) trait Host {
@@ -56,6 +58,7 @@ pub(super) fn work_and_send<H: Host>(host: &mut H) -> Result<(), H::Error> {
     if (driver.waits_for_syncs() || driver.persistence.state_dirs.is_some()) && driver.has_work() {
         // Start disk writes and send packets first, so that they overlap with applying ops. A state machine on disk must
         // also wait for the installation of a log (D15).
+        driver.persistence.waits_for_loop &= driver.timer.last_job_ns <= SHORT_JOB_NS;
         driver.execute_actions()?;
         driver.send()?;
     }
@@ -152,7 +155,8 @@ impl Driver {
     /// Returns whether the work has used up its slice. Resumes a panic of the application.
     pub(super) fn finish_work(&mut self, mut work: Work) -> bool {
         let now = self.endpoint.now_ns();
-        let was_slow = Duration::from_nanos(now - work.started_ns) >= work.slice;
+        self.timer.last_job_ns = now - work.started_ns;
+        let was_slow = Duration::from_nanos(self.timer.last_job_ns) >= work.slice;
         if was_slow {
             self.read_clocks();
         }

@@ -10,6 +10,7 @@ use electrode::types::OpNumber;
 
 use super::history::HistoryFile;
 use super::journal::Journal;
+use super::own_write::OwnWrite;
 use super::queue::{Command, Queue, Shared};
 use super::saver::Saver;
 use super::snapshot_file::{self, SnapshotRef};
@@ -306,6 +307,15 @@ impl Storage for DiskStorage {
         }
     }
 
+    fn take_write(&mut self) -> Option<OwnWrite> {
+        if !(self.must_wake && self.saver.has_writer_thread && self.shared.lock().awaits_writer()) {
+            self.start_writing();
+            return None;
+        }
+        self.must_wake = false;
+        Some(OwnWrite { shared: Arc::clone(&self.shared), writer: Arc::clone(&self.saver.writer) })
+    }
+
     fn poll(&mut self) -> Result<Status, StorageError> {
         self.write_unsynced();
         let mut status = self.shared.poll()?;
@@ -447,14 +457,11 @@ fn run_syncer(shared: &Shared, syncer: &Mutex<Syncer>) {
 
 /// Runs a worker until the storage closes or fails.
 fn run<W: Worker>(shared: &Shared, condvar: &Condvar, mut worker: W) {
-    /// Fails the storage if the worker panics, so that the replica does not wait forever.
     struct Guard<'a>(&'a Shared);
     impl Drop for Guard<'_> {
         fn drop(&mut self) {
             if thread::panicking() {
-                let path = std::path::PathBuf::from(thread::current().name().unwrap_or("storage"));
-                let source = Arc::new(std::io::Error::other("it panicked"));
-                self.0.fail(StorageError::Io { what: "thread", path, source });
+                self.0.fail_after_panic();
             }
         }
     }

@@ -49,6 +49,7 @@ mod handle;
 mod history;
 mod journal;
 mod open;
+mod own_write;
 mod queue;
 mod record;
 mod replay;
@@ -77,6 +78,7 @@ use electrode::types::{OpNumber, ReplicaId};
 pub use handle::Stepper;
 pub(crate) use history::HistoryRecord;
 pub(super) use open::{FoundLog, open};
+pub(crate) use own_write::OwnWrite;
 #[doc(hidden)]
 pub(crate) use space::LogSpace;
 pub(crate) use space::{POOL_UNITS, SEGMENT_UNITS};

@@ -79,6 +79,11 @@ impl Queue {
         self.snapshot.is_some() && !self.backlog.has_obsolete_files()
     }
 
+    /// Whether commands are queued, and none is being written.
+    pub(super) fn awaits_writer(&self) -> bool {
+        !self.commands.is_empty() && self.queued - self.done == self.commands.len() as u64
+    }
+
     pub(super) fn push(&mut self, command: Command) {
         self.commands.push_back(command);
         self.queued += 1;
@@ -173,6 +178,13 @@ impl Shared {
         queue.snapshot = None;
         self.signal(&mut queue);
         self.wake_all();
+    }
+
+    /// Fails the storage because this thread has panicked, so that the replica does not wait forever.
+    pub(super) fn fail_after_panic(&self) {
+        let path = std::thread::current().name().unwrap_or("storage").into();
+        let source = std::io::Error::other("it panicked").into();
+        self.fail(StorageError::Io { what: "thread", path, source });
     }
 
     /// Returns the status, and clears the descriptor.

@@ -50,7 +50,7 @@ impl Writer {
         has_committed
     }
 
-    fn commit_queued(&mut self, total: u64) -> bool {
+    pub(super) fn commit_queued(&mut self, total: u64) -> bool {
         let commands = {
             let mut queue = self.shared.lock();
             let count = total.saturating_sub(queue.done).min(queue.commands.len() as u64) as usize;
