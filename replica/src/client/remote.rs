@@ -194,7 +194,10 @@ impl RawClient {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
         }
         let members = Members::with_key_of(group).map_err(io::Error::other)?;
-        let sockets = Arc::new(SocketSet::new(open_socket(&members)?));
+        let socket = open_socket(&members)?;
+        // With GRO, one system call receives many fragments of a long result. The worker does not depend on it.
+        electrode::internal::udp_offload::set_gro(std::os::fd::AsRawFd::as_raw_fd(&socket), true);
+        let sockets = Arc::new(SocketSet::new(socket));
         let mut worker =
             Worker::new(members, sockets, Locator::new(group, PlantedBugs::NONE, Instant::now()))?;
         worker.application_check = ApplicationCheck::of(application);

@@ -44,6 +44,11 @@ pub(crate) trait Receive: Debug + RefUnwindSafe + Send + Sync + UnwindSafe {
     /// Returns the length and the source of a datagram, or fails with `WouldBlock` if there is none.
     fn try_receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)>;
 
+    /// Receives datagrams of one length, of which only the last may be shorter. Returns their total length, and that length.
+    fn try_receive_batch(&self, buffer: &mut [u8]) -> io::Result<(usize, usize)> {
+        self.try_receive(buffer).map(|(length, _)| (length, length))
+    }
+
     /// Waits until one of the sockets has a datagram, at most until `deadline`.
     fn wait(sockets: &[&Self], deadline: Instant) -> io::Result<()>;
 }

@@ -14,15 +14,17 @@ use super::locator::{Locator, Relocation};
 use super::queue::{Consumer, Queue};
 use super::read_batch::ReadBatcher;
 use super::session::Group;
-use super::socket::{Receive, SocketSet, Transmit, udp};
+use super::socket::{Receive, SocketSet, Transmit, ignore_transient, udp};
 use crate::ambient;
 use crate::config::lookups::{self, Lookups};
 use crate::wire::address::MemberAddresses;
 
 /// The maximum number of requests in flight.
 const REQUESTS_MAX: usize = 1024;
-/// Datagrams that are received between two polls of the queue.
+/// The number of receive calls between two polls of the queue.
 const BURST: usize = 64;
+/// The largest GRO batch.
+const BATCH_BYTES: usize = 1 << 16;
 /// The kind of the error with which a step fails if the group runs another application.
 const OTHER_APPLICATION: io::ErrorKind = io::ErrorKind::InvalidData;
 
@@ -35,7 +37,7 @@ pub(crate) struct Worker<S> {
     group: Group,
     sockets: Arc<SocketSet<S>>,
     consumer: Consumer,
-    incoming: [u8; 2048],
+    incoming: Vec<u8>,
     outgoing: Vec<u8>,
 }
 
@@ -88,7 +90,7 @@ impl<S: Transmit + Receive> Worker<S> {
             group,
             sockets,
             consumer: Consumer::new(REQUESTS_MAX)?,
-            incoming: [0; 2048],
+            incoming: vec![0; BATCH_BYTES],
             outgoing: Vec::new(),
         })
     }
@@ -123,10 +125,20 @@ impl<S: Transmit + Receive> Worker<S> {
 
     fn receive(&mut self) -> io::Result<bool> {
         for count in 0..BURST {
-            let Some((length, _)) = self.sockets.try_receive(&mut self.incoming)? else {
+            let receive =
+                |socket: &S| ignore_transient(socket.try_receive_batch(&mut self.incoming)).transpose();
+            let Some((length, datagram_bytes)) = self.sockets.find_map(receive).transpose()? else {
                 return Ok(count > 0);
             };
-            let (datagram, now) = (self.group.decrypt(&mut self.incoming[..length]), ambient::now());
+            self.on_datagrams(length, datagram_bytes)?;
+        }
+        Ok(true)
+    }
+
+    fn on_datagrams(&mut self, length: usize, datagram_bytes: usize) -> io::Result<()> {
+        let now = ambient::now();
+        for datagram in self.incoming[..length].chunks_mut(datagram_bytes.max(1)) {
+            let datagram = self.group.decrypt(datagram);
             let check = self.application_check.as_ref();
             if let Some(verdict) = check.and_then(|check| check.on_packet(&self.group.parse(datagram)?)) {
                 verdict.map_err(|reason| io::Error::new(OTHER_APPLICATION, reason))?;
@@ -138,7 +150,7 @@ impl<S: Transmit + Receive> Worker<S> {
                 locator.on_payload(payload, now);
             }
         }
-        Ok(true)
+        Ok(())
     }
 
     fn ask_for_application(&mut self) {

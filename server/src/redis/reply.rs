@@ -91,6 +91,7 @@ fn write_number(tag: u8, number: impl itoa::Integer, output: &mut Vec<u8>) {
 
 pub(super) fn write_bulk(bytes: &[u8], output: &mut Vec<u8>) {
     write_number(b'$', bytes.len(), output);
+    output.reserve(bytes.len() + 2);
     output.extend_from_slice(bytes);
     output.extend_from_slice(b"\r\n");
 }

@@ -3,10 +3,11 @@
 use std::io;
 use std::mem::MaybeUninit;
 use std::net::{SocketAddr, UdpSocket};
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::time::Instant;
 
 use electrode::internal::sys::socket::Buffer;
+use electrode::internal::udp_offload::{Control, attach_buffer, segment_size};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::SockRef;
 
@@ -41,8 +42,6 @@ pub fn open_dedicated(original: &impl AsFd) -> io::Result<UdpSocket> {
 /// Identifies a socket's network namespace. Returns `None` before Linux 5.14.
 #[cfg(target_os = "linux")]
 fn namespace_cookie(socket: &impl AsFd) -> Option<u64> {
-    use std::os::fd::AsRawFd;
-
     let (fd, mut cookie, mut size) = (socket.as_fd().as_raw_fd(), 0u64, size_of::<u64>() as libc::socklen_t);
     // SAFETY: the pointer and the size describe `cookie`.
     let status = unsafe {
@@ -79,6 +78,19 @@ impl Receive for UdpSocket {
         let buffer = unsafe { &mut *(std::ptr::from_mut(buffer) as *mut [MaybeUninit<u8>]) };
         let (length, from) = SockRef::from(self).recv_from_with_flags(buffer, libc::MSG_DONTWAIT)?;
         Ok((length, from.as_socket().ok_or(io::ErrorKind::InvalidData)?))
+    }
+
+    fn try_receive_batch(&self, buffer: &mut [u8]) -> io::Result<(usize, usize)> {
+        let mut data = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
+        // SAFETY: all-zero is a valid `msghdr`.
+        let (mut header, mut control) = (unsafe { std::mem::zeroed::<libc::msghdr>() }, Control::default());
+        (header.msg_iov, header.msg_iovlen) = (&raw mut data, 1);
+        attach_buffer(&mut header, &mut control);
+        // SAFETY: the header points to `buffer` and `control`, with their lengths.
+        let received = unsafe { libc::recvmsg(self.as_raw_fd(), &raw mut header, libc::MSG_DONTWAIT) };
+        let length = usize::try_from(received).map_err(|_| io::Error::last_os_error())?;
+        // SAFETY: the call has filled in the header, and `control` is still valid.
+        Ok((length, unsafe { segment_size(&header) }.unwrap_or(length)))
     }
 
     fn wait(sockets: &[&Self], deadline: Instant) -> io::Result<()> {

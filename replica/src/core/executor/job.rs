@@ -67,6 +67,8 @@ pub(crate) struct PinnedState {
     pub pin_ns: u64,
 }
 
+const LONG_ANSWER_BYTES: usize = 32 << 10;
+
 /// The result of capturing the state for the divergence check.
 #[derive(Debug)]
 pub(crate) enum Pinned {
@@ -80,13 +82,22 @@ pub(crate) enum Pinned {
     Unhashed(PinnedState),
 }
 
+/// The result of a read.
+#[derive(Debug)]
+pub(crate) enum Answer {
+    /// This range of the job's bytes.
+    Short(Range<usize>),
+    /// The buffer that the state machine has filled, because a copy would take longer than an allocation.
+    Long(Bytes),
+}
+
 /// The output of a job. The ranges index into `bytes`.
 #[derive(Debug, Default)]
 pub(crate) struct Results {
     /// The client ID, request number and response of each write. The response is `None` for a duplicate request.
     pub writes: Vec<(u64, u64, Option<Range<usize>>)>,
     pub(crate) cancellations: Vec<Cancellation>,
-    pub reads: Vec<(Read, Option<Range<usize>>)>,
+    pub reads: Vec<(Read, Option<Answer>)>,
     pub failed_reads: Vec<(Read, String)>,
     /// The state captured for the divergence check, if requested.
     pub pinned: Option<Pinned>,
@@ -216,9 +227,9 @@ impl<M: StateMachine> Job<M> {
     fn read(&mut self, may_continue: &mut impl FnMut() -> bool) {
         let Self { service, reads, results, scratch, .. } = self;
         self.call.set(MachineCall::Read);
-        let mut wasted_bytes = 0;
+        let (mut wasted_bytes, mut long_bytes) = (0, 0);
         while !reads.is_empty()
-            && results.bytes.len() < RESULT_BYTES_MAX
+            && results.bytes.len() + long_bytes < RESULT_BYTES_MAX
             && may_continue()
             && let Some(read) = reads.pop_front()
         {
@@ -235,7 +246,16 @@ impl<M: StateMachine> Job<M> {
                 }
                 && (is_leader || scratch.len() <= read.caller.result_bytes_max(self.datagram_bytes));
             wasted_bytes += if is_answered { 0 } else { scratch.len() };
-            results.reads.push((read, is_answered.then(|| append(&mut results.bytes, scratch))));
+            let answer = is_answered.then(|| match scratch.len() {
+                ..LONG_ANSWER_BYTES => Answer::Short(append(&mut results.bytes, scratch)),
+                length => {
+                    long_bytes += length;
+                    Answer::Long(
+                        std::mem::replace(scratch, Vec::with_capacity(length)).into_boxed_slice().into(),
+                    )
+                }
+            });
+            results.reads.push((read, answer));
         }
     }
 

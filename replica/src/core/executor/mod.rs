@@ -23,8 +23,8 @@ use crate::machine::StateMachine;
 use crate::packed::SnapshotEncoding;
 use crate::wire::info::Version;
 pub(crate) use backlog::{BACKLOG_OPS_MAX, Backlog, MachineLoad, hang_timeout_ns};
+pub(crate) use job::{Answer, Job, Pinned, PinnedState, Read, ReadKind, Results};
 use job::{CurrentCall, SnapshotRequest};
-pub(crate) use job::{Job, Pinned, PinnedState, Read, ReadKind, Results};
 
 /// The maximum number of batches in one job.
 const BATCHES_MAX: usize = 1024;

@@ -1,8 +1,9 @@
 //! Starts the [jobs](crate::core::executor) of the state machine, and turns their results into replies, in every role.
 
+use bytes::Bytes;
 use electrode::types::OpNumber;
 
-use crate::core::executor::{self, Job, Read, ReadKind};
+use crate::core::executor::{self, Answer, Job, Read, ReadKind};
 use crate::core::large::{RESULT_BYTES_MAX, Resume};
 use crate::core::plant::PlantedBug;
 use crate::core::{Replica, Role, Warning};
@@ -108,7 +109,7 @@ impl<M: StateMachine> Replica<M> {
         }
         let (mut reads, mut bytes) = (std::mem::take(&mut results.reads), std::mem::take(&mut results.bytes));
         for (read, result) in reads.drain(..) {
-            self.deliver_read(&read, result.map(|range| &bytes[range]));
+            self.deliver_read(&read, result.as_ref(), &bytes);
         }
         bytes.clear();
         let (_, results) = self.executor.outcome();
@@ -121,7 +122,11 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    fn deliver_read(&mut self, read: &Read, result: Option<&[u8]>) {
+    fn deliver_read(&mut self, read: &Read, answer: Option<&Answer>, job_bytes: &[u8]) {
+        let result = answer.map(|answer| match answer {
+            Answer::Short(range) => &job_bytes[range.clone()],
+            Answer::Long(bytes) => &bytes[..],
+        });
         let (caller, is_quick) = (read.caller, !self.is_machine_slow());
         let Self { ctx, state, .. } = self;
         self.deferred.discard(caller);
@@ -139,7 +144,11 @@ impl<M: StateMachine> Replica<M> {
             (_, None) => self.route(caller, &read.query, None, false),
             (ReadKind::Leader, _) if !state.is_leader() => self.route(caller, &read.query, None, false),
             (ReadKind::Leader, Some(result)) if result.len() > caller.result_bytes_max(datagram_bytes) => {
-                if self.sessions.transfers.buffer_result(ctx.now, caller, result, Resume::read(&read.query)) {
+                let owned = match answer {
+                    Some(Answer::Long(bytes)) if stand_in.is_none() => bytes.clone(),
+                    _ => Bytes::copy_from_slice(result),
+                };
+                if self.sessions.transfers.buffer_result(ctx.now, caller, owned, Resume::read(&read.query)) {
                     caller.reply(ctx, state, ReplyStatus::Large, &caller.describe_large(result));
                 } else {
                     self.reply_try_again(caller);

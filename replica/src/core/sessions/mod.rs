@@ -180,7 +180,7 @@ impl Sessions {
             caller.response(state, ReplyStatus::Ok, caller.empty_if_oversized(ctx, result))
         } else {
             // The client learns that its write was applied, even if it has to wait for the result.
-            self.transfers.buffer_result(ctx.now, caller, result, Resume::AppliedWrite);
+            self.transfers.buffer_result(ctx.now, caller, result.to_vec().into(), Resume::AppliedWrite);
             description = caller.describe_large(result);
             caller.response(state, ReplyStatus::Large, &description)
         };

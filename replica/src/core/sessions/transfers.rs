@@ -121,20 +121,14 @@ impl Transfers {
         &mut self,
         now: u64,
         caller: Caller,
-        result: &[u8],
+        result: Bytes,
         resume: Resume,
     ) -> bool {
         debug_assert!(result.len() <= RESULT_BYTES_MAX);
         let waiter = Waiter { id: caller.id(), address: caller.address, bytes: result.len(), resume };
         let is_admitted = self.results.0.admit(now, waiter, usize::MAX);
         if is_admitted {
-            self.results.keep(
-                now,
-                caller.address,
-                caller.client,
-                caller.request,
-                Bytes::copy_from_slice(result),
-            );
+            self.results.keep(now, caller.address, caller.client, caller.request, result);
         }
         is_admitted
     }
