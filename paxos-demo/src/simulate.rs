@@ -6,6 +6,8 @@ mod check;
 mod command;
 mod expiry;
 pub mod linearize;
+#[cfg(test)]
+mod long_values;
 pub mod scenario;
 mod seeds;
 #[cfg(test)]

@@ -203,6 +203,12 @@ pub trait StateMachine: Any + Send {
         true
     }
 
+    /// Returns how many bytes a write can add to the state beyond its own size. For services that are released together with this crate.
+    #[doc(hidden)]
+    fn extra_growth(&self, _command: &[u8]) -> usize {
+        0
+    }
+
     /// Returns whether a write stays within the state machine's own size limits, assuming that up to
     /// `pending_bytes` of earlier commands are applied first. If not, the leader refuses it as it does when
     /// the state is full.

@@ -79,6 +79,9 @@ impl<'a> Command<'a> {
 /// A key that expires every 20 ms.
 pub(crate) const EXPIRING_KEY: &[u8] = b"fleeting";
 
+/// A key whose writes declare 3,000 bytes of extra growth.
+pub(crate) const GROWING_KEY: &[u8] = b"growing";
+
 /// The key-value pairs, and the cluster time.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Store(BTreeMap<Vec<u8>, Vec<u8>>, u64);
@@ -194,6 +197,10 @@ impl StateMachine for Store {
 
     fn grows(&self, command: &[u8]) -> bool {
         !matches!(Command::parse(command), Some(Command::Del { .. }))
+    }
+
+    fn extra_growth(&self, command: &[u8]) -> usize {
+        if matches!(Command::parse(command), Some(Command::Set { key: GROWING_KEY, .. })) { 3000 } else { 0 }
     }
 
     fn state_digest(&self) -> Option<crate::StateDigest> {

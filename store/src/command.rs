@@ -108,6 +108,21 @@ pub enum Command<'a> {
         /// Whether an existing key of that name is replaced.
         replaces: bool,
     },
+    /// Copies a value and its deadline to another key. Returns `Done`, `Absent` if there is no value or the other key exists and
+    /// is not to be replaced, or a `Failure`. It cannot be nested.
+    Copy {
+        /// The key.
+        key: &'a [u8],
+        /// The key of the copy.
+        to: &'a [u8],
+        /// Whether an existing key of that name is replaced.
+        replaces: bool,
+        /// The command fails if the value is longer, because the leader has admitted it by this size.
+        bytes_max: u32,
+    },
+    /// Makes the digest hash long values in blocks from now on, so that a change of one costs about its own size. Returns `Done`.
+    /// The first one visits every key. It cannot be nested.
+    HashBlocks,
     /// Returns the approximate memory of a key and its value as an `Integer`, or `Absent`. Releases may differ in that number,
     /// so it cannot be nested in a command that is logged, or in any other.
     MemoryUsage {
@@ -305,6 +320,8 @@ impl Command<'_> {
             | Self::SetRange { .. }
             | Self::GetAnd { .. }
             | Self::Rename { .. }
+            | Self::Copy { .. }
+            | Self::HashBlocks
             | Self::Expire { .. }
             | Self::Persist { .. }
             | Self::Flush { .. }
@@ -322,6 +339,7 @@ impl Command<'_> {
             | Self::IncrBy { .. }
             | Self::SetRange { .. }
             | Self::Rename { .. }
+            | Self::Copy { .. }
             | Self::Append { .. } => true,
             Self::Many { commands } | Self::IfUnchanged { commands, .. } | Self::Commit { commands, .. } => {
                 commands.iter().any(|command| Self::parse(command).is_ok_and(|command| command.grows()))

@@ -8,7 +8,7 @@
 //! - `Commit`: `n` bytes of watched keys, `[count u32]`, then the commands as strings.
 //! - `Scan`: `n` bytes of pattern, then `[cursor u64][count u32]`.
 //! - `GetRange`: `n` bytes of key, then `[from i64][to i64]`. `SetRange`: the key, then `[offset u32]` and the bytes.
-//! - `Rename`: `n` bytes of key, then the new name.
+//! - `Rename`: `n` bytes of key, then the new name. `Copy`: the key, then `[bytes_max u32]` and the other key.
 
 use super::copy;
 use super::databases::database_of;
@@ -46,6 +46,9 @@ const SET_RANGE: u8 = 28;
 const GET_AND: u8 = 29;
 const RENAME: u8 = 30;
 const MEMORY_USAGE: u8 = 31;
+// These need protocol version 5.
+pub(super) const COPY: u8 = 32;
+pub(super) const HASH_BLOCKS: u8 = 33;
 
 // Flags of SET.
 const CONDITION: u8 = 0b11;
@@ -61,7 +64,7 @@ const ABSOLUTE: u8 = 1 << 3;
 // Flags of GET_AND. Without one, it deletes the key.
 const THEN_PERSIST: u8 = 1;
 const THEN_EXPIRE: u8 = 2;
-// The flag of RENAME.
+// The flag of RENAME and COPY.
 const REPLACES: u8 = 1;
 // The flags of DB_SIZE, SCAN and FLUSH hold a database number. DB_SIZE and FLUSH also accept this value.
 const ALL_DATABASES: u8 = 0xff;
@@ -90,7 +93,7 @@ impl<'a> Command<'a> {
         let n = fields.u32()?;
         let flags_are_valid = match operation {
             SET | EXPIRE | GET_AND => true,
-            RENAME => flags & !REPLACES == 0,
+            RENAME | COPY => flags & !REPLACES == 0,
             TTL => flags & !ABSOLUTE == 0,
             SCAN => usize::from(flags) < DATABASES,
             DB_SIZE | FLUSH => usize::from(flags) < DATABASES || flags == ALL_DATABASES,
@@ -110,7 +113,7 @@ impl<'a> Command<'a> {
             WATCH => return Ok(Self::Watch { keys: Strings::parse(n, fields.rest())? }),
             IF_UNCHANGED => return Self::parse_if_unchanged(fields.bytes(n)?, fields.rest()),
             COMMIT => return Self::parse_commit(fields.bytes(n)?, fields),
-            CLOCK | GET_RANGE..=MEMORY_USAGE => {}
+            CLOCK | GET_RANGE..=HASH_BLOCKS => {}
             GET | SET | DEL | INCR_BY | APPEND | STRLEN | EXPIRE | PERSIST | TTL | DB_SIZE | SCAN | FLUSH => {
             }
             _ => return Err(CommandError::UnknownOperation(operation)),
@@ -129,6 +132,10 @@ impl<'a> Command<'a> {
             APPEND => return Ok(Self::Append { key, value: fields.rest() }),
             SET_RANGE => return Ok(Self::SetRange { key, offset: fields.u32()?, value: fields.rest() }),
             RENAME => return Ok(Self::Rename { key, to: fields.rest(), replaces: flags == REPLACES }),
+            COPY => {
+                let bytes_max = fields.u32()?;
+                return Ok(Self::Copy { key, to: fields.rest(), replaces: flags == REPLACES, bytes_max });
+            }
             MEMORY_USAGE => Self::MemoryUsage { key },
             GET_RANGE => Self::GetRange { key, from: fields.i64()?, to: fields.i64()? },
             GET_AND => Self::GetAnd { key, then: KeyChange::parse(flags, &mut fields)? },
@@ -149,6 +156,7 @@ impl<'a> Command<'a> {
             }
             _ if !key.is_empty() => return Err(CommandError::Trailing),
             CLOCK => Self::Clock,
+            HASH_BLOCKS => Self::HashBlocks,
             FLUSH => Self::Flush { database: (flags != ALL_DATABASES).then_some(flags) },
             _ if flags == ALL_DATABASES => Self::DbSizes,
             _ if flags == 0 => Self::DbSize,
@@ -161,9 +169,7 @@ impl<'a> Command<'a> {
     fn parse_many(count: u32, bytes: &'a [u8]) -> Result<Self, CommandError> {
         let commands = Strings::parse_with(count, bytes, |command| match command {
             _ if Self::parse_plain(command).is_some() => Ok(()),
-            [MANY | WATCH | IF_UNCHANGED | COMMIT | SET_RANGE..=MEMORY_USAGE, ..] => {
-                Err(CommandError::Nested)
-            }
+            [MANY | WATCH | IF_UNCHANGED | COMMIT | SET_RANGE..=HASH_BLOCKS, ..] => Err(CommandError::Nested),
             _ => Self::parse_any(command).map(drop),
         })?;
         Ok(Self::Many { commands })
@@ -207,7 +213,7 @@ impl<'a> Command<'a> {
     /// database 0.
     pub fn is_version_gated(command: &[u8]) -> bool {
         match command {
-            [WATCH | IF_UNCHANGED | FLUSH | SCAN | COMMIT | CLOCK | GET_RANGE..=MEMORY_USAGE, ..] => true,
+            [WATCH | IF_UNCHANGED | FLUSH | SCAN | COMMIT | CLOCK | GET_RANGE..=HASH_BLOCKS, ..] => true,
             [TTL | DB_SIZE, flags, ..] => *flags != 0,
             [EXPIRE, flags, ..] if flags & !ABSOLUTE == ExpiryCondition::EarlierThanSome as u8 => true,
             [MANY, _, a, b, c, d, commands @ ..] => {
@@ -328,6 +334,13 @@ impl<'a> Command<'a> {
                 out.put_slice(to);
                 Ok(())
             }
+            Self::Copy { key, to, replaces, bytes_max } => {
+                put_key(out, COPY, if replaces { REPLACES } else { 0 }, key)?;
+                out.put_u32_le(bytes_max);
+                out.put_slice(to);
+                Ok(())
+            }
+            Self::HashBlocks => put_key(out, HASH_BLOCKS, 0, &[]),
             Self::MemoryUsage { key } => put_key(out, MEMORY_USAGE, 0, key),
             Self::IncrBy { key, delta } => {
                 put_key(out, INCR_BY, 0, key)?;

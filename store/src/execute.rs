@@ -197,6 +197,13 @@ impl KvStore {
                 self.set_range(key, offset as usize, value).map(Outcome::Integer)
             }
             Command::Rename { key, to, replaces } => self.rename(key, to, replaces),
+            Command::Copy { key, to, replaces, bytes_max } => {
+                self.copy(key, to, replaces, bytes_max as usize)
+            }
+            Command::HashBlocks => {
+                self.hash_blocks();
+                Ok(Outcome::Done)
+            }
             Command::GetAnd { key, then } => return self.get_and(key, then, bytes_max, result),
             Command::Expire { key, ms, absolute, condition } => {
                 self.expire(key, ms, absolute, condition).map(|done| Outcome::Integer(done.into()))
@@ -298,8 +305,26 @@ impl KvStore {
         if key != to {
             self.check_room(to, 0)?;
             self.remove(key);
-            self.set(to, &pair.value, pair.deadline_ms);
+            self.set_shared(key, to, pair);
         }
+        Ok(Outcome::Done)
+    }
+
+    fn copy(
+        &mut self,
+        key: &[u8],
+        to: &[u8],
+        replaces: bool,
+        bytes_max: usize,
+    ) -> Result<Outcome<'static>, Failure> {
+        let Some(pair) = self.get(key).filter(|_| replaces || self.get(to).is_none()).cloned() else {
+            return Ok(Outcome::Absent);
+        };
+        if pair.value.len() > bytes_max {
+            return Err(Failure::ValueTooLong);
+        }
+        self.check_room(to, pair.value.len())?;
+        self.set_shared(key, to, pair);
         Ok(Outcome::Done)
     }
 

@@ -9,6 +9,7 @@ use inline_array::InlineArray;
 use super::compaction::UnusedMemory;
 use super::copy;
 use super::key::KeyRef;
+use super::pair_hash::PairHash;
 use super::pair_map::PairMap;
 use super::pairs::{PAIR_OVERHEAD_BYTES, Pair};
 
@@ -63,20 +64,13 @@ impl Keyspace {
         clock_ms: u64,
         unused: &mut UnusedMemory,
     ) {
-        self.bytes += value.len() as u64;
         let Some(pair) = self.pairs.get_mut(name) else {
-            let key = name.to_key();
-            unused.on_pair_added(key.bytes.len(), value.len());
-            self.bytes += key.bytes.len() as u64 + PAIR_OVERHEAD_BYTES;
-            self.index(&key.bytes, deadline_ms, clock_ms);
             let pair = Pair { value: copy::to_shared(value), deadline_ms, key_value_hash };
-            self.digest = self.digest.wrapping_add(pair.hash());
-            self.pairs.insert(key, pair);
-            return;
+            return self.insert(name, pair, clock_ms, unused);
         };
         self.digest = self.digest.wrapping_sub(pair.hash());
-        self.bytes -= pair.value.len() as u64;
-        // Overwrite in place, unless a snapshot shares the value or its length changes.
+        self.bytes = self.bytes + value.len() as u64 - pair.value.len() as u64;
+        // Overwrite in place, unless a snapshot or a copy shares the value or its length changes.
         match Arc::get_mut(&mut pair.value).filter(|old| old.len() == value.len()) {
             Some(old) => copy::overwrite(old, value),
             None => {
@@ -90,11 +84,32 @@ impl Keyspace {
         self.reindex(name, old, deadline_ms, clock_ms);
     }
 
-    /// Writes `bytes` into a value. The pair's hash is a chain over the length and all bytes, so it must be computed anew.
+    /// Adds a pair whose key is not stored.
+    pub(crate) fn insert(&mut self, name: KeyRef<'_>, pair: Pair, clock_ms: u64, unused: &mut UnusedMemory) {
+        let key = name.to_key();
+        unused.on_pair_added(key.bytes.len(), pair.value.len());
+        self.bytes += (key.bytes.len() + pair.value.len()) as u64 + PAIR_OVERHEAD_BYTES;
+        self.index(&key.bytes, pair.deadline_ms, clock_ms);
+        self.digest = self.digest.wrapping_add(pair.hash());
+        self.pairs.insert(key, pair);
+    }
+
+    /// Hashes the long values again, with [`PairHash::Blocks`].
+    pub(crate) fn hash_blocks(&mut self) {
+        let long = self.pairs.iter().filter(|(_, pair)| PairHash::Blocks.sums_blocks_of(&pair.value));
+        for key in Vec::from_iter(long.map(|(key, _)| key.bytes.clone())) {
+            let pair = self.pairs.get_mut(KeyRef::new(&key)).expect("the pair exists");
+            self.digest = self.digest.wrapping_sub(pair.hash());
+            pair.key_value_hash = PairHash::Blocks.of(&key, &pair.value);
+            self.digest = self.digest.wrapping_add(pair.hash());
+        }
+    }
+
+    /// Writes `bytes` into a value.
     pub(crate) fn patch(
         &mut self,
         name: KeyRef<'_>,
-        key_hash: HashChain,
+        pair_hash: PairHash,
         offset: usize,
         bytes: &[u8],
         unused: &mut UnusedMemory,
@@ -102,6 +117,7 @@ impl Keyspace {
         let pair = self.pairs.get_mut(name).expect("the pair exists");
         let (old_length, end) = (pair.value.len(), offset + bytes.len());
         self.digest = self.digest.wrapping_sub(pair.hash());
+        let rehash = pair_hash.before_write(pair.key_value_hash, name.bytes, &pair.value, offset..end);
         match Arc::get_mut(&mut pair.value).and_then(|value| value.get_mut(offset..end)) {
             Some(old) => copy::overwrite(old, bytes),
             None => {
@@ -111,7 +127,7 @@ impl Keyspace {
                 self.bytes += (pair.value.len() - old_length) as u64;
             }
         }
-        pair.key_value_hash = key_hash.bytes(&pair.value);
+        pair.key_value_hash = rehash(&pair.value);
         self.digest = self.digest.wrapping_add(pair.hash());
     }
 

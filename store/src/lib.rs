@@ -31,6 +31,7 @@ mod image_fields;
 mod key;
 mod keyspace;
 pub mod outcome;
+mod pair_hash;
 mod pair_map;
 mod pairs;
 mod pattern;

@@ -12,6 +12,7 @@ use super::compaction::{Compactor, UnusedMemory};
 use super::databases::{DATABASES, database_of};
 use super::key::{self, KeyRef};
 use super::keyspace::Keyspace;
+use super::pair_hash::{PairHash, key_hash};
 use super::pair_map::PairMap;
 use super::scripting::Scripting;
 use super::watches::Watches;
@@ -47,10 +48,6 @@ impl Pair {
     }
 }
 
-fn key_hash(key: &[u8]) -> HashChain {
-    HashChain::seeded(0x6b65_7920_7661_6c75).bytes(key)
-}
-
 /// An unordered map of all pairs.
 pub type Pairs =
     imbl::GenericHashMap<Arc<[u8]>, Pair, ahash::RandomState, imbl::shared_ptr::DefaultSharedPtr>;
@@ -63,6 +60,7 @@ pub struct KvStore {
     clock_ms: u64,
     bytes_max: u64,
     compactor: Compactor,
+    pub(super) pair_hash: PairHash,
     pub(super) watches: Watches,
     pub(super) scripting: Scripting,
     /// The hash of the pair that the current command sets, with the address and length of its value.
@@ -83,6 +81,7 @@ impl KvStore {
             clock_ms,
             bytes_max: STORE_BYTES_MAX,
             compactor: Compactor::default(),
+            pair_hash: PairHash::default(),
             watches: Watches::default(),
             scripting: Scripting::default(),
             prehashed: None,
@@ -182,15 +181,34 @@ impl KvStore {
 
     /// Inserts or replaces a pair.
     pub fn set(&mut self, key: &[u8], value: &[u8], deadline_ms: Option<u64>) {
-        let (name, clock_ms) = (KeyRef::new(key), self.clock_ms);
-        self.watches.touch(name.hash);
+        let clock_ms = self.clock_ms;
         let key_value_hash = match self.prehashed.take() {
             Some((place, hash)) if place == (value.as_ptr().addr(), value.len()) => hash,
-            _ => key_hash(key).bytes(value),
+            _ => self.pair_hash.of(key, value),
         };
+        self.write(key, |keyspace, name, unused| {
+            keyspace.set(name, value, key_value_hash, deadline_ms, clock_ms, unused)
+        });
+    }
+
+    /// Gives the key `to` the value and deadline of `pair`, which is that of the key `from`. It copies no bytes of the value.
+    pub(super) fn set_shared(&mut self, from: &[u8], to: &[u8], pair: Pair) {
+        let key_value_hash = self.pair_hash.moved(pair.key_value_hash, from, to, &pair.value);
+        let clock_ms = self.clock_ms;
+        self.write(to, |keyspace, name, unused| {
+            keyspace.remove(name, clock_ms, unused);
+            keyspace.insert(name, Pair { key_value_hash, ..pair }, clock_ms, unused);
+        });
+    }
+
+    /// Runs a change of one key, and reports it to the watches.
+    #[inline]
+    fn write(&mut self, key: &[u8], change: impl FnOnce(&mut Keyspace, KeyRef<'_>, &mut UnusedMemory)) {
+        let name = KeyRef::new(key);
+        self.watches.touch(name.hash);
         let (keyspace, unused) = self.keyspace_of(key);
         let before = keyspace.len();
-        keyspace.set(name, value, key_value_hash, deadline_ms, clock_ms, unused);
+        change(keyspace, name, unused);
         if keyspace.len() != before {
             self.watches.touch_database(database_of(key).0, Some(key));
         }
@@ -198,14 +216,22 @@ impl KvStore {
 
     /// Writes `bytes` into the value of a live pair. `offset` must not exceed its length.
     pub(super) fn patch(&mut self, key: &[u8], offset: usize, bytes: &[u8]) {
-        let name = KeyRef::new(key);
-        self.watches.touch(name.hash);
-        let (keyspace, unused) = self.keyspace_of(key);
-        keyspace.patch(name, key_hash(key), offset, bytes, unused);
+        let pair_hash = self.pair_hash;
+        self.write(key, |keyspace, name, unused| keyspace.patch(name, pair_hash, offset, bytes, unused));
+    }
+
+    /// Executes [`Command::HashBlocks`](super::Command::HashBlocks).
+    pub fn hash_blocks(&mut self) {
+        if std::mem::replace(&mut self.pair_hash, PairHash::Blocks) != PairHash::Blocks {
+            self.keyspaces.iter_mut().for_each(Keyspace::hash_blocks);
+        }
     }
 
     /// Hashes a pair for the next call of [`Self::set`].
     pub(super) fn prehash_pair(&mut self, key: &[u8], value: &[u8], beside: &mut dyn HashBeside) {
+        if self.pair_hash.sums_blocks_of(value) {
+            return;
+        }
         let hash = beside.hash(key_hash(key), value, self.get(key).map_or(&[], |pair| &pair.value));
         self.prehashed = Some(((value.as_ptr().addr(), value.len()), hash));
     }

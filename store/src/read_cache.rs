@@ -53,8 +53,8 @@ impl<'a> Command<'a> {
             Self::DelMany { keys } | Self::Exists { keys } | Self::MGet { keys } | Self::Watch { keys } => {
                 keys.iter().collect()
             }
-            Self::Rename { key, to, .. } => vec![key, to],
-            Self::Clock => Vec::new(),
+            Self::Rename { key, to, .. } | Self::Copy { key, to, .. } => vec![key, to],
+            Self::Clock | Self::HashBlocks => Vec::new(),
             Self::MSet { pairs } => pairs.iter().step_by(2).collect(),
             Self::Many { commands } | Self::IfUnchanged { commands, .. } | Self::Commit { commands, .. } => {
                 let commands = commands.iter().filter_map(|command| Command::parse(command).ok());

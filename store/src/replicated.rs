@@ -5,6 +5,7 @@
 //! - Version 1 appends the [watches](super::watches). It is used once a key has been watched.
 //! - Version 2 appends watched patterns, reservations and scripts. It is used only while there are any, which
 //!   requires protocol version 3.
+//! - Version 3 has the layout of version 2. It is used once the store [hashes blocks](Command::HashBlocks), which requires protocol version 5.
 
 use std::io::Read;
 
@@ -17,15 +18,20 @@ use zerocopy::byteorder::little_endian::{U32, U64};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::admission::exceeds_scan_limit;
+use super::encoding::{COPY, HASH_BLOCKS};
+use super::pair_hash::PairHash;
 use super::pair_map::PairMap;
 use super::pairs::PAIR_OVERHEAD_BYTES;
 use super::scripting::{ScriptCommand, Scripting, inner_command};
 use super::watches::Watches;
 use super::watches::patterns::Patterns;
-use super::{Command, KvStore, WRITE_RESULT_BYTES_MAX};
+use super::{Command, KvStore, VALUE_BYTES_MAX, WRITE_RESULT_BYTES_MAX};
 
 const _: () =
     assert!(WRITE_RESULT_BYTES_MAX <= RESPONSE_BYTES_MAX, "every write result fits the client table");
+
+/// The version of an image whose digest uses [`PairHash::Blocks`].
+const BLOCKS_VERSION: u32 = 3;
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
@@ -61,7 +67,10 @@ impl StateMachine for KvStore {
     fn image(&self) -> Image {
         let (keyspaces, watches, scripting) = (self.snapshot(), self.watches.clone(), self.scripting.clone());
         let count = keyspaces.iter().map(PairMap::len).sum::<usize>() as u64;
-        let version = image_version(&watches, &scripting);
+        let version = match self.pair_hash {
+            PairHash::Chain => image_version(&watches, &scripting),
+            PairHash::Blocks => BLOCKS_VERSION,
+        };
         // Compute the exact size here. The replica would otherwise encode the snapshot an extra time to measure it.
         let bytes = (self.bytes() - count * (PAIR_OVERHEAD_BYTES - size_of::<PairHeader>() as u64)) as usize
             + if version >= 1 { size_of_val(&count) + watches.image_bytes() } else { 0 }
@@ -100,6 +109,9 @@ impl StateMachine for KvStore {
     }
 
     fn restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
+        if version == BLOCKS_VERSION {
+            self.hash_blocks();
+        }
         (self.watches, self.scripting) = read_image(version, image, |key, value, deadline_ms| {
             self.set(key, value, deadline_ms);
         })?;
@@ -130,6 +142,7 @@ impl StateMachine for KvStore {
 
     fn required_protocol_version(&self, request: &[u8]) -> u8 {
         match request {
+            [COPY | HASH_BLOCKS, ..] => 5,
             _ if ScriptCommand::is_script_command(request) => 3,
             _ if Command::needs_version_4(request) => 4,
             _ => 1,
@@ -140,6 +153,13 @@ impl StateMachine for KvStore {
         match Command::parse(inner_command(command)) {
             Ok(command) => command.grows(),
             Err(_) => matches!(ScriptCommand::parse(command), Ok(ScriptCommand::Load { .. })),
+        }
+    }
+
+    fn extra_growth(&self, command: &[u8]) -> usize {
+        match command.first().filter(|operation| **operation == COPY).map(|_| Command::parse(command)) {
+            Some(Ok(Command::Copy { bytes_max, .. })) => VALUE_BYTES_MAX.min(bytes_max as usize),
+            _ => 0,
         }
     }
 
@@ -201,7 +221,7 @@ fn read_image(
     image: &mut dyn Read,
     mut on_pair: impl FnMut(&[u8], &[u8], Option<u64>),
 ) -> Result<(Watches, Scripting), RestoreError> {
-    if version > 2 {
+    if version > BLOCKS_VERSION {
         return Err(RestoreError::Version(version));
     }
     let unreadable = |reason: &str| RestoreError::Unreadable(reason.to_owned());
@@ -230,7 +250,7 @@ fn read_image(
     if version >= 2 {
         (watches.patterns, scripting) = (Patterns::read(image)?, Scripting::read(image)?);
     }
-    if image_version(&watches, &scripting) != version {
+    if version != BLOCKS_VERSION && image_version(&watches, &scripting) != version {
         return Err(unreadable("the contents do not match the image's version"));
     }
     Ok((watches, scripting))

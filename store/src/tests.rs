@@ -6,6 +6,7 @@ mod pattern;
 mod scripting;
 mod snapshot;
 mod version_4;
+mod version_5;
 mod watch;
 
 use super::*;

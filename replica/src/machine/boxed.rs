@@ -60,6 +60,7 @@ impl StateMachine for Box<dyn StateMachine> {
     forward!(fn required_feature_level(&self, command: &[u8]) -> u32);
     forward!(fn grows(&self, command: &[u8]) -> bool);
     forward!(fn read_at_time(&self, query: &[u8], time_ms: u64, response: &mut Vec<u8>));
+    forward!(fn extra_growth(&self, command: &[u8]) -> usize);
     forward!(fn has_room_for(&self, command: &[u8], pending_bytes: usize) -> bool);
     forward!(fn reclaim_ops(&self, time_ms: u64) -> u64);
     forward!(fn next_timer_ms(&self) -> Option<u64>);

@@ -138,7 +138,7 @@ pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     let keys = store.iter().filter(|(_, pair)| is_live(pair)).count();
     let bytes_max = Members::new(&group).command_bytes_max();
     for (key, pair) in store.iter().filter(|(_, pair)| is_live(pair)) {
-        let bytes = set_command(key, pair)?.len();
+        let bytes = set_command(key, &[], pair)?.len() + pair.value.len();
         if bytes > bytes_max {
             let (database, key) = database_of(key);
             let key = key[..key.len().min(KEY_SHOWN_BYTES)].escape_ascii().to_string();
@@ -155,7 +155,7 @@ pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     }
     // One key outside database 0 goes before all others, so that a group that refuses such keys gets none.
     if let Some((key, pair)) = store.iter().find(|(key, pair)| database_of(key).0 != 0 && is_live(pair))
-        && !write_gated(&client, &set_command(key, pair)?, keys, timeout)?
+        && !write_gated(&client, &set_command(key, &pair.value, pair)?, keys, timeout)?
     {
         return Err(refusal(
             "restore keys outside database 0",
@@ -179,7 +179,7 @@ pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
             progress.update(sent_bytes, total_bytes);
         }
         bytes += length;
-        batch.push(set_command(key, pair)?);
+        batch.push(set_command(key, &pair.value, pair)?);
     }
     writer.write(&batch)?;
     while !writer.in_flight.is_empty() {
@@ -195,10 +195,11 @@ pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     Ok(())
 }
 
-fn set_command(key: &[u8], pair: &Pair) -> Result<Vec<u8>, CommandError> {
+/// Returns the command that sets `value` with the deadline of `pair`.
+fn set_command(key: &[u8], value: &[u8], pair: &Pair) -> Result<Vec<u8>, CommandError> {
     let expiry = pair.deadline_ms.map_or(Expiry::Never, |at| Expiry::At(at as i64));
     let options = SetOptions { expiry, ..SetOptions::default() };
-    Command::SetWith { key, value: &pair.value, options }.encoded()
+    Command::SetWith { key, value, options }.encoded()
 }
 
 /// Writes a command that needs a newer protocol version, which the leader refuses until the members have announced

@@ -1,5 +1,7 @@
 //! Commands that are built from other commands. They run in a [`Sandbox`], and their keys already have the database prefix.
 
+use std::borrow::Cow;
+
 use super::databases::parse_database;
 use super::float;
 use super::options::SYNTAX;
@@ -28,7 +30,8 @@ pub(crate) fn incrbyfloat(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply
     Ok(Reply::Bulk(sum.into_bytes()))
 }
 
-pub(crate) fn copy(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+/// Returns the destination of a COPY, and whether an existing one is replaced.
+pub(super) fn copy_destination<'a>(args: Args<'a>) -> Result<(Cow<'a, [u8]>, bool), Refusal> {
     let ((mut database, to), mut replaces) = (database_of(args[1]), false);
     let mut flags = args[2..].iter();
     while let Some(flag) = flags.next() {
@@ -38,10 +41,16 @@ pub(crate) fn copy(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refus
             _ => return Err(SYNTAX),
         }
     }
-    let (from, to) = (args[0], &*prefixed_key(database, to));
-    if from == to {
+    let to = prefixed_key(database, to);
+    if *args[0] == *to {
         return Err(Refusal::Plain("ERR source and destination objects are the same"));
     }
+    Ok((to, replaces))
+}
+
+pub(crate) fn copy(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+    let (to, replaces) = copy_destination(args)?;
+    let (from, to) = (args[0], &*to);
     let is_free = replaces || sandbox.get(to).is_none();
     let Some(pair) = sandbox.get(from).filter(|_| is_free) else { return Ok(Reply::Integer(0)) };
     sandbox.set(to, &pair.value, pair.deadline_ms)?;

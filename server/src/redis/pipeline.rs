@@ -136,7 +136,7 @@ impl Pipeline {
         // From protocol version 4, the store cuts out the range itself.
         let range;
         let (command, shape) = match (command, shape) {
-            (&Command::Get { key }, Shape::Range(from, to)) if self.remote.has_version_4() => {
+            (&Command::Get { key }, Shape::Range(from, to)) if self.remote.has_version(4) => {
                 range = Command::GetRange { key, from, to };
                 (&range, Shape::Bulk)
             }

@@ -116,9 +116,9 @@ impl Remote {
         self.in_process.as_ref().is_some_and(|(_, client)| client.volumes_full())
     }
 
-    /// Whether the member in this process knows the group to have protocol version 4.
-    pub(super) fn has_version_4(&self) -> bool {
-        self.in_process.as_ref().is_some_and(|(_, client)| client.protocol_version() >= 4)
+    /// Whether the member in this process knows the group to have this protocol version.
+    pub(super) fn has_version(&self, version: u8) -> bool {
+        self.in_process.as_ref().is_some_and(|(_, client)| client.protocol_version() >= version)
     }
 
     /// Opens a socket in the namespace of the calling thread.

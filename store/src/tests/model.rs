@@ -370,7 +370,7 @@ proptest! {
 
     #[test]
     fn hostile_bytes_never_panic(
-        operation in 0u8..33, flags in 0u8..32, n in 0u32..6,
+        operation in 0u8..35, flags in 0u8..32, n in 0u32..6,
         tail in proptest::collection::vec(prop_oneof![Just(0), any::<u8>()], 0..40),
     ) {
         let mut bytes = vec![operation, flags];

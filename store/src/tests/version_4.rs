@@ -13,7 +13,7 @@ const UNNESTED: [Command<'_>; 4] = [
 ];
 
 /// Returns the compound commands that hold `command` behind a write.
-fn compounds(command: Command<'_>) -> [Vec<u8>; 2] {
+pub(super) fn compounds(command: Command<'_>) -> [Vec<u8>; 2] {
     let commands = [Command::Del { key: b"other" }, command].map(encoded);
     let commands = commands.each_ref().map(Vec::as_slice);
     let commands = Strings::new(&commands);

@@ -1,6 +1,10 @@
 //! Write admission. The leader admits a write to the pipeline if it is new, meets its conditions and fits the
 //! state size limit. These checks read the state, so they run only while no state machine job is running.
 
+use std::collections::VecDeque;
+
+use electrode::types::OpNumber;
+
 use crate::core::peers::UNBOUNDED;
 use crate::core::plant::PlantedBug;
 use crate::core::sessions::{Caller, Dedup, EarlyWrite};
@@ -16,6 +20,19 @@ use crate::wire::stamp;
 pub(crate) struct Quota {
     pub refused_writes: u64,
     is_reported: bool,
+    /// The [extra growth](StateMachine::extra_growth) of the admitted writes, each with an op by which it is applied.
+    extra_growth: VecDeque<(OpNumber, usize)>,
+    extra_bytes: usize,
+}
+
+impl Quota {
+    /// Forgets the writes up to `applied`. Returns the extra growth of the others.
+    fn extra_bytes_after(&mut self, applied: OpNumber) -> usize {
+        while let Some((_, bytes)) = self.extra_growth.pop_front_if(|(op, _)| *op <= applied) {
+            self.extra_bytes -= bytes;
+        }
+        self.extra_bytes
+    }
 }
 
 #[derive(Copy, Clone, PartialEq, Eq)]
@@ -69,12 +86,20 @@ impl<M: StateMachine> Replica<M> {
         }
         let has_time =
             self.time.confirm(&mut self.ctx, &self.state, &mut self.peers, self.executor.clock_ms());
-        if has_time && !self.is_within_quota(caller, command) {
+        let extra_bytes = self.executor.idle_service().machine().extra_growth(command);
+        // The extra growth of the ops from earlier views is unknown until they are applied.
+        let can_decide = has_time && (extra_bytes == 0 || !self.has_unapplied_inherited_ops());
+        if can_decide && !self.is_within_quota(caller, command, extra_bytes) {
             return Admission::Dropped;
         }
-        if !has_time || !self.pipeline.push_write(&self.ctx, &self.state, caller, command) {
+        if !can_decide || !self.pipeline.push_write(&self.ctx, &self.state, caller, command) {
             self.reply_try_again(caller);
             return Admission::Postponed;
+        }
+        if extra_bytes > 0 {
+            let op = OpNumber(self.state.applied().0 + self.pipeline.ops_ahead(&self.state));
+            self.quota.extra_growth.push_back((op, extra_bytes));
+            self.quota.extra_bytes += extra_bytes;
         }
         self.sessions.accept(&mut self.ctx, caller, conditions.is_some());
         Admission::Accepted
@@ -196,14 +221,20 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Returns whether the state and the volumes have room for the write. If not, sends the client a rejection.
-    fn is_within_quota(&mut self, caller: Caller, command: &[u8]) -> bool {
+    fn is_within_quota(&mut self, caller: Caller, command: &[u8], extra_bytes: usize) -> bool {
+        // A view change may have dropped the writes that are still counted.
+        let is_idle = self.quota.extra_bytes > 0 && self.pipeline.ops_ahead(&self.state) == 0;
+        let applied = if is_idle { OpNumber(u64::MAX) } else { self.state.applied() };
+        let extra_bytes = extra_bytes + self.quota.extra_bytes_after(applied);
         let (max, member) = self.peers.state_bytes_max(self.state.voters().voters());
-        let (service, has_space) = (self.executor.idle_service(), self.quorum_has_room(command.len()));
+        let (service, has_space) =
+            (self.executor.idle_service(), self.quorum_has_room(command.len() + extra_bytes));
         let (machine, log) = (service.machine(), self.state.log());
         let (state_bytes, max) = machine.stats().bytes.map_or((0, UNBOUNDED), |bytes| (bytes, max));
         let queued = self.pipeline.queued_bytes()
             + self.sessions.transfers.reassembly.bytes()
-            + service.partial_bytes();
+            + service.partial_bytes()
+            + extra_bytes;
         let needed =
             |unapplied: usize| state_bytes.saturating_add((queued + command.len() + unapplied) as u64);
         let fits = |unapplied| needed(unapplied) <= max && machine.has_room_for(command, queued + unapplied);

@@ -74,6 +74,20 @@ fn writes_in_flight_count_towards_limit() {
 }
 
 #[test]
+fn extra_growth_counts_until_its_write_is_applied() {
+    let mut replica = leader_with_limit(3, MAX);
+    let growing = encoded(Command::Set { key: crate::test_store::GROWING_KEY, value: b"" });
+    (1..=4).for_each(|client| submit(&mut replica, 0, client, 1, &growing));
+    submit(&mut replica, 0, 5, 1, &set_key(5, 2000));
+    assert_eq!(replies(&drain(&mut replica)), [4, 5].map(|client| (client, full_reply().0, full_reply().1)));
+    while replica.commit() < replica.log().last_op() {
+        replica.on_quorum(0, replica.log().last_op());
+        drain(&mut replica);
+    }
+    assert_eq!(first_write(&mut replica, 6, &set_key(5, 9000)), ok_reply());
+}
+
+#[test]
 fn large_write_is_refused_before_logging() {
     let mut replica = leader_with_limit(3, MAX);
     let long = set_key(1, 9_000);

@@ -55,7 +55,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if matches!(name, "post" | "host:") {
             return Ok(false);
         }
-        let result = match catalog::find(name, args) {
+        let mut found = catalog::find(name, args);
+        if self.scheduler.block_hashes.are_due(&mut self.pipeline, name)
+            && found.is_ok()
+            && self.client.is_authenticated()
+            && self.transaction.is_none()
+        {
+            self.run_pipeline().await?;
+            found = Box::pin(self.scheduler.block_hashes.enable(&mut self.pipeline)).await.and(found);
+        }
+        let result = match found {
             _ if !self.client.is_authenticated() && !matches!(name, "auth" | "hello" | "quit" | "reset") => {
                 Err(Refusal::Plain(NO_AUTH))
             }

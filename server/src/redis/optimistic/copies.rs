@@ -10,9 +10,16 @@ pub(crate) const KEYS_PER_READ: usize = (COMMANDS_MAX - 1) / 2;
 const BYTES_MAX: usize = 16 << 20;
 const UNREADABLE: Refusal = Refusal::Plain("ERR these keys cannot be read");
 
+/// Creates a store for copies. Nobody compares its digest, so it uses the faster hash.
+pub(crate) fn new_store() -> KvStore {
+    let mut store = KvStore::default();
+    store.hash_blocks();
+    store
+}
+
 /// Copies `keys` and the cluster time into a new store. Also returns whether a single, atomic read fetched all of them.
 pub(crate) async fn fetch(pipeline: &mut Pipeline, keys: &[&[u8]]) -> Result<(KvStore, bool), Refusal> {
-    let (mut store, mut rest, mut bytes) = (KvStore::default(), keys, 0);
+    let (mut store, mut rest, mut bytes) = (new_store(), keys, 0);
     loop {
         let chunk = &rest[..rest.len().min(KEYS_PER_READ)];
         let queries = chunk.iter().flat_map(|key| [Command::Get { key }, Command::ExpireTime { key }]);

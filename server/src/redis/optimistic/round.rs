@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::attempt::{Attempt, CLOSING, RoundResult, Verdict, run_all};
 use super::copies;
 use super::queue::{Queues, Ticket, lock};
+use crate::redis::direct::BlockHashes;
 use crate::redis::keys;
 use crate::redis::outcome::{Refusal, UPGRADE_REQUIRED};
 use crate::redis::pipeline::Pipeline;
@@ -54,10 +55,11 @@ static COMMAND_WORKERS: Semaphore = Semaphore::const_new(16);
 
 type Worker = SemaphorePermit<'static>;
 
-/// The state that a server's rounds share.
+/// The state that a server's requests share.
 #[derive(Default)]
 pub(crate) struct Scheduler {
     queues: Queues,
+    pub(in crate::redis) block_hashes: BlockHashes,
     /// Whether the group has protocol version 3, and when that was checked.
     has_version_3: Mutex<Option<(bool, Instant)>>,
     /// The latency of the last op that began a round.
@@ -195,11 +197,14 @@ impl Round<'_> {
     }
 
     /// Waits until a worker is free and no earlier round has reserved the keys, and starts watching the keys.
+    ///
+    /// Other rounds may use the worker during that op, which waits for a sync. If no worker is free soon after it, the
+    /// round's copies and time would grow stale, so it begins again and keeps its worker.
     async fn begin(&mut self) -> Result<(Worker, BeginResult), Refusal> {
         self.has_version_3 = self.needs.requires_op && self.scheduler.has_version_3(self.pipeline).await?;
         let (workers, started) =
             (if self.attempts[0].has_script { &SCRIPT_WORKERS } else { &COMMAND_WORKERS }, Instant::now());
-        let (mut position, mut last_progress) = (0, started);
+        let (mut position, mut last_progress, mut keeps_worker) = (0, started, false);
         loop {
             let worker =
                 self.attempts[0].client.unless_closing(timeout(WORKER_WAIT, workers.acquire())).await;
@@ -211,14 +216,22 @@ impl Round<'_> {
             if !self.needs.requires_op {
                 return Ok((worker, BeginResult::default()));
             }
+            let worker = keeps_worker.then_some(worker);
             self.take_waiting();
             let sent = Instant::now();
             let begin_result = self.try_begin(sent - last_progress, position > 0).await?;
             let round_trip = sent.elapsed();
             *lock(&self.scheduler.round_trip) = round_trip.min(SLOW_ROUND_MAX);
-            let ahead = match begin_result {
-                Ok(begin_result) => return Ok((worker, begin_result)),
-                Err(ahead) => ahead,
+            let (worker, ahead) = match (worker, begin_result) {
+                (Some(worker), Ok(begin_result)) => return Ok((worker, begin_result)),
+                (None, Ok(begin_result)) => {
+                    if let Ok(Ok(worker)) = timeout(LEASE / 2, workers.acquire()).await {
+                        return Ok((worker, begin_result));
+                    }
+                    (self.watched, keeps_worker) = (self.attempts[0].watched.clone(), true);
+                    continue;
+                }
+                (worker, Err(ahead)) => (worker, ahead),
             };
             if std::mem::replace(&mut position, ahead) > ahead {
                 last_progress = Instant::now();
@@ -303,7 +316,7 @@ impl Round<'_> {
         };
         self.reservation.take_if(|_| is_reserved == 0);
         self.watched.add(&names, watch_seq as u64);
-        let (mut store, keys) = (KvStore::default(), &names[..self.needs.keys.len()]);
+        let (mut store, keys) = (copies::new_store(), &names[..self.needs.keys.len()]);
         let (copied, _) = copies::insert(&mut store, keys, results)?;
         Ok(Ok(BeginResult {
             watch_seq: Some(watch_seq as u64),
