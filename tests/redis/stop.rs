@@ -78,3 +78,22 @@ fn client_that_never_reads_does_not_prevent_the_stop() {
     signal(cluster.pid(1).unwrap(), libc::SIGTERM);
     wait_for("the exit", || cluster.has_ended(1).then_some(()));
 }
+
+#[test]
+fn clients_that_reconnect_do_not_delay_the_stop() {
+    let mut cluster = start(common::with_long_timeouts(spec()));
+    let (address, mut clients) = (cluster.resp_address(1).unwrap(), vec![connect(&cluster, 1)]);
+    assert_eq!(clients[0].call(&["SET", "key", "value"]), "+OK");
+    // A closing connection lingers until its client closes too, so these keep the stop going for a moment.
+    let mut streams = vec![TcpStream::connect(address).unwrap()];
+    streams[0].write_all(b"GET key\r\nGET unfinished").unwrap();
+    BufReader::new(&streams[0]).read_line(&mut String::new()).unwrap();
+    signal(cluster.pid(1).unwrap(), libc::SIGTERM);
+    wait_for("the exit", || {
+        streams.extend(TcpStream::connect(address));
+        std::thread::sleep(Duration::from_millis(50));
+        cluster.has_ended(1).then_some(())
+    });
+    let log = cluster.log_tail(1).unwrap();
+    assert!(!log.contains("has not read its replies"), "{log}");
+}

@@ -172,6 +172,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Serves the client until either side closes the connection.
     pub async fn serve(&mut self) -> io::Result<()> {
+        if self.closing.is_shutting_down() {
+            // This client is owed no reply, so it must not count as busy. Clients that reconnect would delay the stop.
+            return self.close(false).await;
+        }
         let handshake_end = Instant::now() + HANDSHAKE_TIME;
         // This keeps a shutdown from ending the process before the rest of a pipeline is refused.
         let (mut busy_in_pipeline, mut has_partial_request) = (None, false);
