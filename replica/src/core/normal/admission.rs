@@ -3,13 +3,14 @@
 
 use std::collections::VecDeque;
 
-use electrode::types::OpNumber;
+use electrode::types::{OpNumber, View};
 
 use crate::core::peers::UNBOUNDED;
 use crate::core::plant::PlantedBug;
 use crate::core::sessions::{Caller, Dedup, EarlyWrite};
 use crate::core::{Replica, Warning};
 use crate::machine::StateMachine;
+use crate::wire::batch;
 use crate::wire::info::Version;
 use crate::wire::message::{ClientReply, Conditions, ReplyStatus};
 use crate::wire::stamp;
@@ -23,9 +24,18 @@ pub(crate) struct Quota {
     /// The [extra growth](StateMachine::extra_growth) of the admitted writes, each with an op by which it is applied.
     extra_growth: VecDeque<(OpNumber, usize)>,
     extra_bytes: usize,
+    /// The view in which those writes were admitted or inherited.
+    view: Option<View>,
 }
 
 impl Quota {
+    fn add_extra_growth(&mut self, op: OpNumber, bytes: usize) {
+        if bytes > 0 {
+            self.extra_growth.push_back((op, bytes));
+            self.extra_bytes += bytes;
+        }
+    }
+
     /// Forgets the writes up to `applied`. Returns the extra growth of the others.
     fn extra_bytes_after(&mut self, applied: OpNumber) -> usize {
         while let Some((_, bytes)) = self.extra_growth.pop_front_if(|(op, _)| *op <= applied) {
@@ -87,7 +97,7 @@ impl<M: StateMachine> Replica<M> {
         let has_time =
             self.time.confirm(&mut self.ctx, &self.state, &mut self.peers, self.executor.clock_ms());
         let extra_bytes = self.executor.idle_service().machine().extra_growth(command);
-        // The extra growth of the ops from earlier views is unknown until they are applied.
+        // The extra growth of the ops that a restart has left on disk is unknown until they are applied.
         let can_decide = has_time && (extra_bytes == 0 || !self.has_unapplied_inherited_ops());
         if can_decide && !self.is_within_quota(caller, command, extra_bytes) {
             return Admission::Dropped;
@@ -98,8 +108,7 @@ impl<M: StateMachine> Replica<M> {
         }
         if extra_bytes > 0 {
             let op = OpNumber(self.state.applied().0 + self.pipeline.ops_ahead(&self.state));
-            self.quota.extra_growth.push_back((op, extra_bytes));
-            self.quota.extra_bytes += extra_bytes;
+            self.quota.add_extra_growth(op, extra_bytes);
         }
         self.sessions.accept(&mut self.ctx, caller, conditions.is_some());
         Admission::Accepted
@@ -220,12 +229,30 @@ impl<M: StateMachine> Replica<M> {
             .unwrap_or(stamp::UNSTAMPED)
     }
 
+    /// Returns the extra growth of the writes that are not applied yet.
+    fn pending_extra_growth(&mut self) -> usize {
+        let Self { quota, state, executor, pipeline, .. } = self;
+        if quota.view.replace(state.view()) != Some(state.view()) {
+            quota.extra_bytes_after(OpNumber(u64::MAX));
+            for inherited in state.log().entries_from(state.applied().next()) {
+                let commands =
+                    batch::open(&inherited.payload).into_iter().flat_map(|(_, entries)| entries.flatten());
+                let machine = executor.idle_service().machine();
+                quota.add_extra_growth(
+                    inherited.last,
+                    commands.map(|entry| machine.extra_growth(entry.command)).sum(),
+                );
+            }
+        }
+        // A write may have taken fewer ops than were expected.
+        let is_idle = quota.extra_bytes > 0 && pipeline.ops_ahead(state) == 0;
+        quota.extra_bytes_after(if is_idle { OpNumber(u64::MAX) } else { state.applied() })
+    }
+
     /// Returns whether the state and the volumes have room for the write. If not, sends the client a rejection.
     fn is_within_quota(&mut self, caller: Caller, command: &[u8], extra_bytes: usize) -> bool {
-        // A view change may have dropped the writes that are still counted.
-        let is_idle = self.quota.extra_bytes > 0 && self.pipeline.ops_ahead(&self.state) == 0;
-        let applied = if is_idle { OpNumber(u64::MAX) } else { self.state.applied() };
-        let extra_bytes = extra_bytes + self.quota.extra_bytes_after(applied);
+        let pending_extra_bytes = self.pending_extra_growth();
+        let extra_bytes = extra_bytes + pending_extra_bytes;
         let (max, member) = self.peers.state_bytes_max(self.state.voters().voters());
         let (service, has_space) =
             (self.executor.idle_service(), self.quorum_has_room(command.len() + extra_bytes));
@@ -255,7 +282,8 @@ impl<M: StateMachine> Replica<M> {
             return true;
         }
         // After a restart the whole log is unapplied, so its size is a poor estimate of the state's growth. Let the client retry.
-        if self.reclaim_now() || self.has_unapplied_inherited_ops() {
+        // Extra growth is also only an upper bound.
+        if self.reclaim_now() || self.has_unapplied_inherited_ops() || pending_extra_bytes > 0 {
             self.reply_try_again(caller);
             return false;
         }

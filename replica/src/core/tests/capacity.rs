@@ -79,7 +79,8 @@ fn extra_growth_counts_until_its_write_is_applied() {
     let growing = encoded(Command::Set { key: crate::test_store::GROWING_KEY, value: b"" });
     (1..=4).for_each(|client| submit(&mut replica, 0, client, 1, &growing));
     submit(&mut replica, 0, 5, 1, &set_key(5, 2000));
-    assert_eq!(replies(&drain(&mut replica)), [4, 5].map(|client| (client, full_reply().0, full_reply().1)));
+    let postponed = replies(&drain(&mut replica)).into_iter().map(|(client, status, _)| (client, status));
+    assert_eq!(Vec::from_iter(postponed), [(4, ReplyStatus::TryAgain), (5, ReplyStatus::TryAgain)]);
     while replica.commit() < replica.log().last_op() {
         replica.on_quorum(0, replica.log().last_op());
         drain(&mut replica);

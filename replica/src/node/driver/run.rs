@@ -261,9 +261,12 @@ impl Driver {
             relay: alarm.map(Relay::new),
         });
         if let Some(transport) = transport {
-            let shared = Arc::clone(&shared);
+            // The transport can outlive the node, and must not keep its descriptors open.
+            let shared = Arc::downgrade(&shared);
             transport.set_inline_runner(move || {
-                shared.slot.try_lock().is_ok_and(|mut slot| inline_turn(&mut slot))
+                shared
+                    .upgrade()
+                    .is_some_and(|shared| shared.slot.try_lock().is_ok_and(|mut slot| inline_turn(&mut slot)))
             });
         }
         shared

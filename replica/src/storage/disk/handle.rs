@@ -385,6 +385,8 @@ impl Storage for DiskStorage {
             while step(&self.saver.writer) {}
         }
         if has_threads {
+            // This waits for a write on another thread, which the last sync must cover.
+            drop(lock(&self.saver.writer));
             lock(&self.saver.syncer).step(true);
             // Only older releases need the trimming, so its failure loses nothing.
             let mut writer = lock(&self.saver.writer);
