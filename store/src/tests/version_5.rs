@@ -53,7 +53,7 @@ fn watch_notices_a_copy_only_at_its_destination() {
     }
 }
 
-/// Members compare these digests, and snapshots record them.
+/// Members compare these digests, and snapshots record them. The values come from a separate implementation.
 #[test]
 fn digests_never_change() {
     let mut store = KvStore::default();
@@ -61,7 +61,7 @@ fn digests_never_change() {
     store.set(b"short", &[7; BLOCK_BYTES], Some(5));
     let chained = store.content_hash();
     run(&mut store, Command::HashBlocks);
-    assert_eq!([chained, store.content_hash()], [0, 0]);
+    assert_eq!([chained, store.content_hash()], [16186334055277388946, 2332650001707251045]);
 }
 
 #[test]
