@@ -14,6 +14,7 @@ use electrode_replica::{Factory, RequestKind, StateMachine};
 use electrode_testkit::seeds;
 use fastrand::Rng;
 
+use super::check::replay::Replay;
 use crate::store::{Command, KvStore, Outcome};
 
 /// No value grows beyond this length, which is more than two blocks.
@@ -67,10 +68,15 @@ impl Workload for LongValues {
     fn finish(&mut self, log: &[Committed]) -> Checked {
         let (mut store, mut applied, mut hashes_blocks) = (KvStore::default(), BTreeSet::new(), false);
         store.set(&[0], &[7; VALUE_BYTES as usize], None);
-        for op in log.iter().filter(|op| op.client != 0 && applied.insert((op.client, op.request))) {
+        let mut replay = Replay::default();
+        for op in log {
+            let Some(command) = replay.reassemble(op) else { continue };
+            if op.client == 0 || !applied.insert((op.client, op.request)) {
+                continue;
+            }
             let mut result = Vec::new();
-            store.apply(&op.command, &mut result);
-            match (Command::parse(&op.command), Outcome::parse(&result)) {
+            store.apply(&command, &mut result);
+            match (Command::parse(&command), Outcome::parse(&result)) {
                 (Ok(Command::HashBlocks), _) => hashes_blocks = true,
                 (Ok(Command::Copy { .. }), Ok(Outcome::Done)) => {
                     _ = self.counts.copies.fetch_add(1, Ordering::Relaxed)
@@ -99,7 +105,8 @@ impl Workload for LongValues {
 #[test]
 fn members_agree_and_copies_stay_within_the_limit() {
     let counts = Arc::<Counts>::default();
-    for seed in seeds(24, 100) {
+    // The last seed splits a command between two batches.
+    for seed in seeds(24, 100).chain([1_186_382_265_013]) {
         let mut rng = Rng::with_seed(seed);
         let faults = FaultProfile::draw(&mut rng, None, None);
         let workload =

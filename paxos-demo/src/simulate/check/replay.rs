@@ -47,7 +47,7 @@ impl Replay {
     }
 
     /// Returns the command that completes at this op. A fragmented command is executed only if its fragments are consecutive ops.
-    fn reassemble(&mut self, op: &Committed) -> Option<Vec<u8>> {
+    pub(in super::super) fn reassemble(&mut self, op: &Committed) -> Option<Vec<u8>> {
         let fragments = std::mem::take(&mut self.fragments);
         if op.parts == 0 {
             return Some(op.command.clone());

@@ -1,9 +1,9 @@
 //! Write admission. The leader admits a write to the pipeline if it is new, meets its conditions and fits the
 //! state size limit. These checks read the state, so they run only while no state machine job is running.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 
-use electrode::types::{OpNumber, View};
+use electrode::types::View;
 
 use crate::core::peers::UNBOUNDED;
 use crate::core::plant::PlantedBug;
@@ -21,27 +21,25 @@ use crate::wire::stamp;
 pub(crate) struct Quota {
     pub refused_writes: u64,
     is_reported: bool,
-    /// The [extra growth](StateMachine::extra_growth) of the admitted writes, each with an op by which it is applied.
-    extra_growth: VecDeque<(OpNumber, usize)>,
+    /// The [extra growth](StateMachine::extra_growth) of the unapplied writes, by client ID and request number, and its sum.
+    extra_growth: BTreeMap<(u64, u64), usize>,
     extra_bytes: usize,
     /// The view in which those writes were admitted or inherited.
     view: Option<View>,
 }
 
 impl Quota {
-    fn add_extra_growth(&mut self, op: OpNumber, bytes: usize) {
+    fn add_extra_growth(&mut self, id: (u64, u64), bytes: usize) {
         if bytes > 0 {
-            self.extra_growth.push_back((op, bytes));
-            self.extra_bytes += bytes;
+            self.extra_bytes = self.extra_bytes + bytes - self.extra_growth.insert(id, bytes).unwrap_or(0);
         }
     }
 
-    /// Forgets the writes up to `applied`. Returns the extra growth of the others.
-    fn extra_bytes_after(&mut self, applied: OpNumber) -> usize {
-        while let Some((_, bytes)) = self.extra_growth.pop_front_if(|(op, _)| *op <= applied) {
-            self.extra_bytes -= bytes;
+    #[inline]
+    pub(super) fn on_applied(&mut self, id: (u64, u64)) {
+        if self.extra_bytes > 0 {
+            self.extra_bytes -= self.extra_growth.remove(&id).unwrap_or(0);
         }
-        self.extra_bytes
     }
 }
 
@@ -106,10 +104,7 @@ impl<M: StateMachine> Replica<M> {
             self.reply_try_again(caller);
             return Admission::Postponed;
         }
-        if extra_bytes > 0 {
-            let op = OpNumber(self.state.applied().0 + self.pipeline.ops_ahead(&self.state));
-            self.quota.add_extra_growth(op, extra_bytes);
-        }
+        self.quota.add_extra_growth(caller.id(), extra_bytes);
         self.sessions.accept(&mut self.ctx, caller, conditions.is_some());
         Admission::Accepted
     }
@@ -232,21 +227,19 @@ impl<M: StateMachine> Replica<M> {
     /// Returns the extra growth of the writes that are not applied yet.
     fn pending_extra_growth(&mut self) -> usize {
         let Self { quota, state, executor, pipeline, .. } = self;
-        if quota.view.replace(state.view()) != Some(state.view()) {
-            quota.extra_bytes_after(OpNumber(u64::MAX));
+        let is_new_view = quota.view.replace(state.view()) != Some(state.view());
+        // The first inherited batch may be partly applied, and nothing reports those writes again.
+        if is_new_view || quota.extra_bytes > 0 && pipeline.ops_ahead(state) == 0 {
+            (quota.extra_growth, quota.extra_bytes) = Default::default();
             for inherited in state.log().entries_from(state.applied().next()) {
-                let commands =
-                    batch::open(&inherited.payload).into_iter().flat_map(|(_, entries)| entries.flatten());
-                let machine = executor.idle_service().machine();
-                quota.add_extra_growth(
-                    inherited.last,
-                    commands.map(|entry| machine.extra_growth(entry.command)).sum(),
-                );
+                let Ok((_, entries)) = batch::open(&inherited.payload) else { continue };
+                for entry in entries.flatten() {
+                    let bytes = executor.idle_service().machine().extra_growth(entry.command);
+                    quota.add_extra_growth((entry.client, entry.request), bytes);
+                }
             }
         }
-        // A write may have taken fewer ops than were expected.
-        let is_idle = quota.extra_bytes > 0 && pipeline.ops_ahead(state) == 0;
-        quota.extra_bytes_after(if is_idle { OpNumber(u64::MAX) } else { state.applied() })
+        quota.extra_bytes
     }
 
     /// Returns whether the state and the volumes have room for the write. If not, sends the client a rejection.

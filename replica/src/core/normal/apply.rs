@@ -98,6 +98,7 @@ impl<M: StateMachine> Replica<M> {
         }
         for (client, request, response) in results.writes.drain(..) {
             let response = response.map(|range| &results.bytes[range]);
+            self.quota.on_applied((client, request));
             self.sessions.complete(ctx, state, &self.peers, (client, request), response);
         }
         while let Some(applied) = results.cancellations.pop() {
