@@ -273,7 +273,9 @@ impl State {
             self.meta.addresses.rewind(OpNumber(0));
         }
         let committed = self.history.committed;
-        let is_kept = |expected: StateReport| expected.op <= committed.op && timeline.start.covers(committed);
+        // A record beyond the log was taken over from a member, whose history the recovery may not have chosen.
+        let known = committed.op.min(self.last_op());
+        let is_kept = |expected: StateReport| expected.op <= known && timeline.start.covers(committed);
         if !self.record.expected.is_some_and(is_kept) {
             // The recovery may give the number of the recorded op to another one.
             self.set_record(StateRecord { expected: None, ..self.record });
