@@ -168,6 +168,7 @@ plants! {
     G4, StopStoresNoSnapshot, "H2", "with --operator: a planned stop stores no snapshot";
     G5, ReplayNotCompared, "H2", "with --operator: a replay is not compared with the earlier state";
     G6, RepairDropsLoggedOps, "H3", "unit test only: a repair drops the ops after its snapshot";
+    G7, RecoveryKeepsForeignRecord, "H2", "unit test only: a recovery keeps a record that the member took over from another branch";
     R5, LaterOpContinuesBackup, "D32", "unit test only: a backup replaces any backup of an earlier op";
     R6, RestoringMemberCountsAsEmpty, "D16", "unit test only: an empty member bootstraps although another has started from a backup";
     Q1, LeaderCountsBeforeSync, "L21", "a leader counts toward the quorum before its own sync";

@@ -274,8 +274,10 @@ impl State {
         }
         let committed = self.history.committed;
         // A record beyond the log was taken over from a member, whose history the recovery may not have chosen.
-        let known = committed.op.min(self.last_op());
-        let is_kept = |expected: StateReport| expected.op <= known && timeline.start.covers(committed);
+        let is_logged = |op| op <= self.last_op() || ctx.planted(PlantedBug::RecoveryKeepsForeignRecord);
+        let is_kept = |expected: StateReport| {
+            expected.op <= committed.op && is_logged(expected.op) && timeline.start.covers(committed)
+        };
         if !self.record.expected.is_some_and(is_kept) {
             // The recovery may give the number of the recorded op to another one.
             self.set_record(StateRecord { expected: None, ..self.record });

@@ -4,6 +4,7 @@ use super::network::Network;
 use super::*;
 use crate::core::state_record::{Comparison, StateRecord};
 use crate::core::transfer::Download;
+use crate::wire::history::{Position, Timeline};
 use crate::wire::message::LOCAL;
 use crate::wire::peer::StateReport;
 
@@ -294,4 +295,27 @@ fn stalled_leader_passes_on_an_unchecked_replay_with_its_record() {
     assert_eq!(actions, [send_to(2, PeerMessage::ExpectsState(expected))]);
     deliver(&mut leader, timeout, 2, PeerMessage::ExpectsState(expected));
     assert!(gets_snapshot(&mut leader, timeout, 2));
+}
+
+/// H2: the member has learnt of op 3 and its record from a peer. The recovery may choose a branch with another op 3.
+#[test]
+fn recovery_keeps_a_record_only_if_the_log_holds_its_op() {
+    let expected = StateReport { op: op(3), version: 0, digest: 0, history: 0, has_alarm: false };
+    let start = Position { view: View(0), op: op(5) };
+    for (logged, plants, is_kept) in [
+        (3, PlantedBugs::NONE, true),
+        (2, PlantedBugs::NONE, false),
+        (0, PlantedBugs::NONE, false),
+        (0, PlantedBug::RecoveryKeepsForeignRecord.into(), true),
+    ] {
+        let mut replica = started_with(config(1, 3), stored_log(0, entries(0, logged)));
+        replica.ctx.config.plants = plants;
+        replica.state.history_mut().committed = Position { op: expected.op, ..start };
+        replica.on_expected_state(id(2), expected);
+        assert_eq!(replica.state.awaited_state(), Some(expected));
+
+        let timeline = Timeline { id: 1, number: 1, view: View(100), start, ..Timeline::default() };
+        replica.state.enter_timeline(&mut replica.ctx, timeline);
+        assert_eq!(replica.state.awaited_state().is_some(), is_kept, "{logged} ops");
+    }
 }
