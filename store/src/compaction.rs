@@ -131,8 +131,6 @@ impl Compactor {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use electrode_replica::StateMachine;
 
     use crate::KvStore;
@@ -159,7 +157,7 @@ mod tests {
         }
         assert!((5..20).contains(&ops), "{ops} ops");
         assert_eq!((store.pairs(), (store.content_hash(), store.bytes())), (before.clone(), stats));
-        assert!(store.iter().all(|(key, pair)| !Arc::ptr_eq(&pair.value, &before[key].value)));
+        assert!(store.iter().all(|(key, pair)| pair.value.as_ptr() != before[key].value.as_ptr()));
 
         store.advance(10_000);
         assert_eq!(store.len() as u64, PAIRS / 8 - PAIRS / 24, "the expiry index still works");

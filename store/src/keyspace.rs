@@ -1,13 +1,11 @@
 //! One database: its key-value pairs, an expiry index and an incrementally updated digest.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use electrode_replica::internal::digest::HashChain;
 use inline_array::InlineArray;
 
 use super::compaction::UnusedMemory;
-use super::copy;
 use super::key::KeyRef;
 use super::pair_hash::PairHash;
 use super::pair_map::PairMap;
@@ -65,18 +63,14 @@ impl Keyspace {
         unused: &mut UnusedMemory,
     ) {
         let Some(pair) = self.pairs.get_mut(name) else {
-            let pair = Pair { value: copy::to_shared(value), deadline_ms, key_value_hash };
+            let pair = Pair { value: value.into(), deadline_ms, key_value_hash };
             return self.insert(name, pair, clock_ms, unused);
         };
         self.digest = self.digest.wrapping_sub(pair.hash());
         self.bytes = self.bytes + value.len() as u64 - pair.value.len() as u64;
-        // Overwrite in place, unless a snapshot or a copy shares the value or its length changes.
-        match Arc::get_mut(&mut pair.value).filter(|old| old.len() == value.len()) {
-            Some(old) => copy::overwrite(old, value),
-            None => {
-                unused.on_value_replaced(pair.value.len(), value.len());
-                pair.value = copy::to_shared(value);
-            }
+        if !pair.value.overwrite(value) {
+            unused.on_value_replaced(pair.value.len(), value.len());
+            pair.value = value.into();
         }
         pair.key_value_hash = key_value_hash;
         let old = std::mem::replace(&mut pair.deadline_ms, deadline_ms);
@@ -118,15 +112,10 @@ impl Keyspace {
         let (old_length, end) = (pair.value.len(), offset + bytes.len());
         self.digest = self.digest.wrapping_sub(pair.hash());
         let rehash = pair_hash.before_write(pair.key_value_hash, name.bytes, &pair.value, offset..end);
-        match Arc::get_mut(&mut pair.value).and_then(|value| value.get_mut(offset..end)) {
-            Some(old) => copy::overwrite(old, bytes),
-            None => {
-                pair.value =
-                    copy::concat(&[&pair.value[..offset], bytes, &pair.value[end.min(old_length)..]]);
-                unused.on_value_replaced(old_length, pair.value.len());
-                self.bytes += (pair.value.len() - old_length) as u64;
-            }
+        if pair.value.patch(offset, bytes) {
+            unused.on_value_replaced(old_length, pair.value.len());
         }
+        self.bytes += (pair.value.len() - old_length) as u64;
         pair.key_value_hash = rehash(&pair.value);
         self.digest = self.digest.wrapping_add(pair.hash());
     }

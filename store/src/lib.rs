@@ -43,6 +43,7 @@ pub mod session;
 pub mod strings;
 #[cfg(test)]
 mod tests;
+mod value;
 mod watches;
 pub mod workload;
 
@@ -55,6 +56,7 @@ pub use outcome::{Failure, Outcome};
 pub use pairs::{KvStore, PAIR_MEMORY_BYTES, Pair, Pairs};
 pub use scan::SCAN_KEYS_MAX;
 pub use strings::Strings;
+pub use value::Value;
 pub use watches::Watched;
 
 use electrode_replica::{Builder, Group, RawNode};

@@ -15,6 +15,7 @@ use super::keyspace::Keyspace;
 use super::pair_hash::{PairHash, key_hash};
 use super::pair_map::PairMap;
 use super::scripting::Scripting;
+use super::value::Value;
 use super::watches::Watches;
 
 /// The most expired pairs that one command frees. A command adds at most one deadline, so expired pairs cannot accumulate.
@@ -32,7 +33,7 @@ const STORE_BYTES_MAX: u64 = 4 << 30;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pair {
     /// The value.
-    pub value: Arc<[u8]>,
+    pub value: Value,
     /// When it expires, in unix milliseconds.
     pub deadline_ms: Option<u64>,
     /// The hash of key and value, cached so that changing the deadline does not rehash the value.

@@ -10,7 +10,6 @@ mod version_5;
 mod watch;
 
 use super::*;
-use std::sync::Arc;
 
 type Service = electrode_replica::internal::core::Service<KvStore>;
 
@@ -372,9 +371,9 @@ fn compound_command_count_is_limited() {
 fn changing_deadline_does_not_copy_value() {
     let mut store = KvStore::default();
     store.set(b"k", b"value", None);
-    let value = Arc::as_ptr(&store.get(b"k").unwrap().value);
+    let value = store.get(b"k").unwrap().value.as_ptr();
     let contents = store.content_hash();
-    let unmoved = |store: &KvStore| assert_eq!(Arc::as_ptr(&store.get(b"k").unwrap().value), value);
+    let unmoved = |store: &KvStore| assert_eq!(store.get(b"k").unwrap().value.as_ptr(), value);
     assert_eq!(show(&mut store, expire(5)), "1");
     unmoved(&store);
     let mut fresh = KvStore::default();
