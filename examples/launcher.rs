@@ -1,4 +1,4 @@
-//! The command line and HTTP server that both examples share.
+//! The command line and HTTP server that the two HTTP examples share.
 
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};

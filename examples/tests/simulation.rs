@@ -6,6 +6,8 @@ mod database;
 mod digest;
 #[path = "../job-queue/queue.rs"]
 mod queue;
+#[path = "../discovery/registry.rs"]
+mod registry;
 
 use electrode_replica::testing::{Request, Simulation};
 use electrode_replica::{App, OnDisk, TypedDisk};
@@ -47,4 +49,26 @@ fn sqlite_passes() {
     })
     .duration(std::time::Duration::from_millis(by_tier(300, 2000)))
     .run(0..by_tier(1, 20));
+}
+
+#[test]
+fn discovery_passes() {
+    use registry::{Answer, Command, Instance, Query, Registry};
+    Simulation::<Registry>::with_responses(|rng, previous| {
+        let service = format!("service{}", rng.u8(..3));
+        let instance = |address| Instance { service: service.clone(), address };
+        match (rng.u8(..20), previous) {
+            (_, Some(Answer::Leases(mut leases))) if !leases.is_empty() => {
+                Request::Write(Command::Deregister(instance(leases.remove(0).0)))
+            }
+            (0, _) => Request::Watch(Query { service, cursor: rng.bool().then(|| rng.u64(..50)) }),
+            (1..4, _) => Request::Read(Query { service, cursor: None }),
+            _ => Request::Write(Command::Register {
+                instance: instance(rng.u8(..4).to_string()),
+                ttl_ms: rng.u32(..50),
+            }),
+        }
+    })
+    .duration(std::time::Duration::from_millis(by_tier(500, 2000)))
+    .run(0..by_tier(2, 50));
 }

@@ -13,12 +13,13 @@ use std::io::Read;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::machine::on_disk::MachineError;
 use crate::machine::state_digest::StateDigest;
 use crate::packed::{is_shallow, skip_value, unpack_slice};
 pub use crate::packed::{pack, unpack};
 
 use crate::machine::{
-    At, CacheKey, Halt, Image, Invalidations, RequestKind, RestoreError, StateMachine, Stats,
+    At, CacheKey, Changes, Halt, Image, Invalidations, RequestKind, RestoreError, StateMachine, Stats,
 };
 
 /// A replicated state machine with typed commands. `Default` is its initial state, and its serde form is the
@@ -103,11 +104,11 @@ use crate::machine::{
 /// |---|---|---|---|
 /// | in the caller | `Serialize` of a request, `Deserialize` of a response | The request fails. | That caller blocks. |
 /// | admitting a request | its `Deserialize` and `Drop`, `grows`, `required_feature_level` | The leader refuses the request. | `Unresponsive` |
-/// | changing the state | `apply`, `on_timer`, `Drop` of a replaced state | The member stops. | `Hung` |
+/// | changing the state | `apply`, `on_timer`, `on_outage`, `Drop` of a replaced state | The member stops. | `Hung` |
 /// | describing the state | `next_timer_ms`, `state_bytes` | The member stops. | `Unresponsive` or `Hung` |
-/// | reading | `read`, the closures of `inspect` and `wait_until` | That call fails. | `Hung` |
+/// | reading | `read`, `watch`, the closures of `inspect` and `wait_until` | That call fails. | `Hung` |
 /// | responding | `Serialize` and `Drop` of a response | A write fails with `Applied`. A read fails. | `Hung` |
-/// | caching | `cache_key`, `invalidations` | The node does without the cached response. | `Unresponsive` or `Hung` |
+/// | caching | `cache_key`, `invalidations`, `timer_invalidations` | The node does without the cached response, and wakes all watchers. | `Unresponsive` or `Hung` |
 /// | starting a snapshot or a divergence check | `Clone` | That snapshot or check fails. | `Hung` |
 /// | encoding or hashing | `Serialize` of the state | That snapshot or check fails. | The member warns. |
 /// | loading a snapshot | `Default`, `Deserialize`, `upgrade` | The member fetches it again. | `Failing` |
@@ -172,8 +173,53 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// commands in the same order.
     fn apply(&mut self, command: Self::Command, at: At) -> Self::Answer;
 
-    /// Runs a query on one member, without logging it.
+    /// Runs a query on one member, without logging it. [`read_time_ms`](crate::read_time_ms) returns the cluster time.
     fn read(&self, query: Self::Query) -> Self::Answer;
+
+    /// Runs the query of a [`Watcher`](crate::Watcher), which contains a cursor of your choice.
+    ///
+    /// If something has changed after the cursor, return it with the query that continues from there. Otherwise return the key
+    /// that [`Self::invalidations`] and [`Self::timer_invalidations`] list when that may no longer be so. The result must
+    /// depend only on the state, because a watcher can move to another member. A watcher can lag by any number of changes, so
+    /// keep the latest ones in the state, and respond to an older cursor with the whole value.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use electrode_replica::{App, At, CacheKey, Changes, Invalidations};
+    ///
+    /// #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    /// struct Rooms(std::collections::BTreeMap<String, Vec<String>>);
+    ///
+    /// impl App for Rooms {
+    ///     /// A room, and a message for it.
+    ///     type Command = (String, String);
+    ///     /// A room, and how many of its messages the caller has.
+    ///     type Query = (String, usize);
+    ///     type Answer = Vec<String>;
+    ///
+    ///     fn apply(&mut self, (room, message): (String, String), _: At) -> Vec<String> {
+    ///         self.0.entry(room).or_default().push(message);
+    ///         Vec::new()
+    ///     }
+    ///     fn read(&self, (room, seen): (String, usize)) -> Vec<String> {
+    ///         self.0.get(&room).into_iter().flatten().skip(seen).take(100).cloned().collect()
+    ///     }
+    ///     fn watch(&self, (room, seen): (String, usize)) -> Changes<Vec<String>, (String, usize)> {
+    ///         match self.read((room.clone(), seen)) {
+    ///             messages if messages.is_empty() => Changes::Pending(CacheKey::new(room.as_bytes())),
+    ///             messages => Changes::Ready { next: (room, seen + messages.len()), response: messages },
+    ///         }
+    ///     }
+    ///     fn invalidations((room, _): &(String, String), invalidations: &mut Invalidations) {
+    ///         invalidations.key(room.as_bytes());
+    ///     }
+    /// }
+    /// ```
+    #[doc(alias = "subscribe", alias = "long poll")]
+    fn watch(&self, _query: Self::Query) -> Changes<Self::Answer, Self::Query> {
+        Changes::Refused
+    }
 
     /// Returns the [feature level](Self::FEATURE_LEVEL) that all members, including learners, must have announced before the leader
     /// accepts this command. Until then, it fails with [`Reason::NotUpgraded`](crate::Reason::NotUpgraded), or with
@@ -237,7 +283,7 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     ///
     /// Every member calls this at each op whose time has reached [`Self::next_timer_ms`], before that op's
     /// command. An idle leader appends a no-op when a timer is due. Reads see the effect from that op on, as
-    /// they see a write. Each call clears the kernel read cache.
+    /// they see a write.
     ///
     /// When you add timers to a running application, let only new commands set them. Otherwise members that are
     /// not upgraded yet, and members that replay their logs, reach a different state.
@@ -270,6 +316,17 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     #[doc(alias = "tick", alias = "expiry")]
     fn on_timer(&mut self, _at: At) {}
 
+    /// Reports that the group may have served nobody during the last `duration_ms` of cluster time. Postpone the deadlines of
+    /// leases by that much, because their holders could not renew them. The rules of [`Self::apply`] hold here too.
+    ///
+    /// Every member calls this at the same op, before [`Self::on_timer`], from [protocol version](crate::Membership::upgrade) 5 on.
+    /// It follows each change of leader, and each time that a leader stood still or could not commit for a leader timeout.
+    /// The duration is the time since the previous op, so it includes any idle time before the outage. One outage can take several calls.
+    ///
+    /// Each call wakes all watchers. When you add this to a running application, let it change only what new commands have created, as with timers.
+    #[doc(alias = "downtime", alias = "election")]
+    fn on_outage(&mut self, _duration_ms: u64, _at: At) {}
+
     /// Returns the state's approximate size in memory. It is called for every write, so keep a running total.
     /// With the default, `None`, no size limit applies.
     fn state_bytes(&self) -> Option<u64> {
@@ -290,9 +347,14 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
         None
     }
 
-    /// Lists the cache keys that a command invalidates. [`testing::assert_invalidations`](crate::testing::assert_invalidations) checks
-    /// for missing ones. The default invalidates all keys.
+    /// Lists the keys of the cached responses and [watchers](Self::watch) that a command can affect. The default invalidates all keys.
+    /// [`testing::assert_invalidations`](crate::testing::assert_invalidations) finds missing ones for the cache, and `testing::Simulation` for both.
     fn invalidations(_command: &Self::Command, invalidations: &mut Invalidations) {
+        invalidations.everything();
+    }
+
+    /// Like [`Self::invalidations`], for the call of [`Self::on_timer`] that follows.
+    fn timer_invalidations(&self, _at: At, invalidations: &mut Invalidations) {
         invalidations.everything();
     }
 
@@ -360,6 +422,10 @@ impl<A: App> StateMachine for Typed<A> {
         }
     }
 
+    fn watch(&self, query: &[u8]) -> Result<Changes, MachineError> {
+        api::watch::<A>(query, |query| Ok(self.0.watch(query)))
+    }
+
     fn state_digest(&self) -> Option<StateDigest> {
         A::CHECKS_STATE.then(|| image::digest(&self.0))
     }
@@ -374,6 +440,14 @@ impl<A: App> StateMachine for Typed<A> {
 
     fn on_timer(&mut self, at: At) {
         self.0.on_timer(at);
+    }
+
+    fn on_outage(&mut self, duration_ms: u64, at: At) {
+        self.0.on_outage(duration_ms, at);
+    }
+
+    fn timer_invalidations(&self, at: At, invalidations: &mut Invalidations) {
+        self.0.timer_invalidations(at, invalidations);
     }
 
     fn image(&self) -> Image {

@@ -13,6 +13,7 @@
 //! | [`Admin`], [`Probes`] | reload, snapshot, leadership transfer, planned stop, health, metrics and [`DetailedStatus`] |
 //! | [`Client`] | send requests from outside the group |
 //! | [`CacheKey`], [`Invalidations`] | let the kernel serve repeated queries |
+//! | [`Watcher`], [`Changes`] | receive changes as they happen |
 //! | [`Writer`] | ordered, pipelined and fenced writes |
 //! | [`WriteError`], [`Reason`] | the outcome and cause of a failed request |
 //! | [`Membership`] | membership changes and disaster recovery |
@@ -55,15 +56,16 @@ pub use app::on_disk::{DiskApp, TypedDisk};
 pub use app::{App, Typed, pack, unpack};
 pub use backup::{Backup, BackupError, BackupInfo, BackupSource};
 pub use client::membership::{Change, Member, Membership, MembershipError, Recovery, RecoveryError};
-pub use client::{Call, Client, RawClient, Reason, Ticket, WriteError, Writer};
+pub use client::{Call, Client, RawClient, Reason, Ticket, Watcher, WriteError, Writer};
 pub use config::{Batching, ConfigError, Durability, InitError, LogLevel, Timeouts, Unprotected};
 pub use electrode::Choice;
 pub use electrode::config::{Backend, EndpointConfig, Hook, UdpSend};
 pub use machine::on_disk::{Batch, DiskStateMachine, MachineError, OnDisk};
+pub use machine::read_time::read_time_ms;
 pub use machine::state_digest::{StateDigest, StateHasher};
 pub use machine::{
-    At, CacheKey, Factory, Halt, Image, Invalidations, RESPONSE_BYTES_MAX, RequestKind, RestoreError,
-    StateMachine, Stats,
+    At, CacheKey, Changes, Factory, Halt, Image, Invalidations, RESPONSE_BYTES_MAX, RequestKind,
+    RestoreError, StateMachine, Stats,
 };
 pub use node::driver::{DriverError, Notice, Remedy};
 pub use node::startup::open::OpenError;

@@ -2,13 +2,16 @@
 
 mod boxed;
 mod cache_key;
+mod changes;
 mod factory;
 mod image;
 pub(crate) mod no_response;
 pub(crate) mod on_disk;
+pub(crate) mod read_time;
 pub(crate) mod state_digest;
 
 pub use self::cache_key::{CacheKey, Invalidations};
+pub use self::changes::Changes;
 pub use self::factory::Factory;
 pub(crate) use self::image::VerifyImage;
 pub use self::image::{Image, RestoreError};
@@ -122,6 +125,15 @@ pub trait StateMachine: Any + Send {
         Ok(())
     }
 
+    /// Runs a watcher's query; see [`App::watch`](crate::App::watch). A change that [`Self::advance`] makes wakes no watcher, so use a timer for it.
+    ///
+    /// # Errors
+    ///
+    /// Return an error only for a fault of this member, as in [`DiskApp::read`](crate::DiskApp::read).
+    fn watch(&self, _query: &[u8]) -> Result<Changes, MachineError> {
+        Ok(Changes::Refused)
+    }
+
     /// Captures a point-in-time view of the state for the background divergence check, for a machine that
     /// keeps no running [`Stats::digest`]. Once this returns `None`, the node does not call it again.
     fn state_digest(&self) -> Option<StateDigest> {
@@ -233,6 +245,9 @@ pub trait StateMachine: Any + Send {
     /// Handles the timers that are due, between [`Self::advance`] and [`Self::apply`]; see [`App::on_timer`](crate::App::on_timer).
     fn on_timer(&mut self, _at: At) {}
 
+    /// Reports an outage, between [`Self::advance`] and [`Self::on_timer`]; see [`App::on_outage`](crate::App::on_outage).
+    fn on_outage(&mut self, _duration_ms: u64, _at: At) {}
+
     /// Returns the cluster time at which a query's response changes without a command, because something
     /// expires; `None` means never. A query after that time waits for the next op to advance the machine's
     /// clock.
@@ -250,9 +265,14 @@ pub trait StateMachine: Any + Send {
     }
 
     /// Lists the cache keys that a command invalidates. Called just before the command is applied, and only
-    /// if the cache is in use. For changes made by [`Self::advance`], set an expiry time with
+    /// if the member has cached responses or watchers. For changes made by [`Self::advance`], set an expiry time with
     /// [`CacheKey::until_ms`] instead. The default invalidates all keys.
     fn invalidations(&self, _command: &[u8], invalidations: &mut Invalidations) {
+        invalidations.everything();
+    }
+
+    /// See [`App::timer_invalidations`](crate::App::timer_invalidations).
+    fn timer_invalidations(&self, _at: At, invalidations: &mut Invalidations) {
         invalidations.everything();
     }
 
@@ -286,14 +306,38 @@ pub trait StateMachine: Any + Send {
     }
 }
 
-/// Advances a machine to an op and fires its timer if that is due. Returns whether it fired.
-pub(crate) fn begin_op(machine: &mut impl StateMachine, at: At) -> bool {
+/// Advances a machine to an op, reports an outage that has ended with the op, and fires the machine's timer if that is due.
+/// Returns whether the outage or the timer may have changed the state.
+pub(crate) fn begin_op(
+    machine: &mut impl StateMachine,
+    at: At,
+    outage_ms: u64,
+    invalidations: &mut Option<Invalidations>,
+) -> bool {
     machine.advance(at);
+    if outage_ms > 0 {
+        invalidations.iter_mut().for_each(Invalidations::everything);
+        machine.on_outage(outage_ms, at);
+    }
     let is_due = machine.next_timer_ms().is_some_and(|time_ms| time_ms <= at.time_ms);
     if is_due {
+        collect_invalidations(invalidations, |keys| machine.timer_invalidations(at, keys));
         machine.on_timer(at);
     }
-    is_due
+    is_due || outage_ms > 0
+}
+
+/// Lets the application list its invalidations, if they are being collected. A panic invalidates all keys.
+#[inline]
+pub(crate) fn collect_invalidations(
+    invalidations: &mut Option<Invalidations>,
+    list: impl FnOnce(&mut Invalidations),
+) {
+    if let Some(invalidations) = invalidations
+        && catch_unwind(AssertUnwindSafe(|| list(invalidations))).is_err()
+    {
+        invalidations.everything();
+    }
 }
 
 impl Image {

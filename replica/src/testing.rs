@@ -182,7 +182,7 @@ fn apply<A: App>(state: &mut Typed<A>, number: usize, command: &[u8]) -> Outcome
     let op = number as u64;
     let mut response = Vec::new();
     let at = At::new(op, TIME_MS + op);
-    crate::machine::begin_op(state, at);
+    crate::machine::begin_op(state, at, 0, &mut None);
     if let Err(halt) = state.apply(command, at, &mut response) {
         panic!("command {number} cannot be decoded after encoding: {halt}");
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use electrode_replica::internal::config::edit;
 use electrode_replica::internal::config::edit::Step;
-use electrode_replica::{Client, Group, Membership, Node};
+use electrode_replica::{BackupSource, Change, Client, Group, Membership, Node, RecoveryError};
 
 use super::{Visits, eventually, start};
 
@@ -97,4 +97,41 @@ fn client_never_returns_to_a_key_that_its_file_has_dropped() {
     assert!(client.read("home".into()).wait().is_err(), "the group still accepts the dropped key");
     std::fs::remove_file(&clients).unwrap();
     assert!(client.read("home".into()).wait().is_err());
+}
+
+/// M19: the client runs on the members' host, and even presents its own key as theirs.
+#[test]
+fn client_key_cannot_change_the_group() {
+    let dir = tempfile::tempdir().unwrap();
+    let [members, clients] = ["keys.toml", "clients.toml"].map(|name| dir.path().join(name));
+    edit::apply(&members, Step::New, Some(true)).unwrap();
+    edit::write_client_keys(&members, &clients).unwrap();
+    let mut group = Group::loopback(3).unwrap();
+    (group.key_file, group.client_key_file) = (Some(members), Some(clients.clone()));
+    group.timeouts.request_timeout_ms = 60_000;
+    let nodes = start::<Visits>(&group);
+    nodes[0].write("home".into()).wait().unwrap();
+    nodes
+        .iter()
+        .for_each(|node| _ = super::wait_until(node, "version 5", |status| status.protocol_version == 5));
+
+    for key_file in [dir.path().join("missing.toml"), clients] {
+        let mut of_client = group.clone();
+        of_client.key_file = Some(key_file);
+        let mut client = Membership::connect(&of_client).unwrap();
+        let spare = Group::loopback(1).unwrap().replicas[0];
+        let changes =
+            [client.demote(2), client.forget(2), client.add_learner(3, spare), client.accept_state(1)];
+        for error in changes.map(Result::err).into_iter().chain([client.transfer_leadership(None).err()]) {
+            assert!(
+                error.as_ref().is_some_and(|error| error.to_string().contains("members' key")),
+                "{error:?}"
+            );
+        }
+        assert!(matches!(client.recover(true), Err(RecoveryError::Unauthorized)));
+        assert!(client.list().unwrap().iter().all(|member| member.votes));
+        assert!(Client::<Visits>::connect(&of_client).unwrap().write("home".into()).wait().is_ok());
+        BackupSource::group(&of_client).unwrap().save(dir.path().join("backup")).unwrap();
+    }
+    assert_eq!(Membership::connect(&group).unwrap().demote(2).unwrap(), Change::Done);
 }

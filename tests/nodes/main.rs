@@ -20,6 +20,7 @@ mod local_reads;
 mod map_keys;
 mod membership;
 mod on_disk;
+mod outages;
 mod planned_stop;
 mod readme;
 mod releases;

@@ -146,10 +146,13 @@ mod timers {
 }
 
 #[test]
-fn watched_settings_pass() {
-    Simulation::<crate::watching::example::Settings>::new(|rng| {
-        let key = format!("key{}", rng.u8(..5));
-        if rng.bool() { Request::Write((key, rng.u32(..).to_string())) } else { Request::Read(key) }
+fn watched_rooms_pass() {
+    Simulation::<crate::watching::example::Rooms>::new(|rng| {
+        match (rng.u8(..50), format!("room{}", rng.u8(..5))) {
+            (0, room) => Request::Watch((room, rng.usize(..10))),
+            (1..5, room) => Request::Write((room, rng.alphabetic().into())),
+            (_, room) => Request::Read((room, rng.usize(..1000))),
+        }
     })
     .run(0..by_tier(2, 300));
 }

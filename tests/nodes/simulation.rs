@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use electrode_replica::testing::{Request, Simulation};
-use electrode_replica::{App, At, CacheKey, Halt, Image, Invalidations, RestoreError, StateMachine};
+use electrode_replica::{App, At, CacheKey, Changes, Halt, Image, Invalidations, RestoreError, StateMachine};
 use electrode_testkit::by_tier;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +18,7 @@ const UNSAVED_FIELD: u8 = 2;
 const APPLY_PANICS: u8 = 3;
 const READ_PANICS: u8 = 4;
 const STALE_CACHE: u8 = 5;
+const STUCK_CURSOR: u8 = 6;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Bank<const BUG: u8> {
@@ -111,6 +112,73 @@ fn a_field_missing_from_snapshots_fails() {
 #[test]
 fn a_missing_invalidation_fails() {
     fails_with(bank::<STALE_CACHE>(), &["every cache key"]);
+}
+
+/// The number of additions to each of three counters. A watcher's query names a counter and the value that it has seen.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Counters<const BUG: u8> {
+    values: [u32; 3],
+    #[serde(skip)]
+    additions: u32,
+}
+
+impl<const BUG: u8> App for Counters<BUG> {
+    type Command = usize;
+    type Query = (usize, u32);
+    type Answer = u32;
+
+    fn apply(&mut self, counter: usize, _: At) -> u32 {
+        (self.values[counter], self.additions) = (self.values[counter] + 1, self.additions + 1);
+        self.values[counter]
+    }
+
+    fn read(&self, (counter, _): (usize, u32)) -> u32 {
+        self.values[counter]
+    }
+
+    fn watch(&self, (counter, seen): (usize, u32)) -> Changes<u32, (usize, u32)> {
+        let value = self.values[counter];
+        let response = if BUG == UNSAVED_FIELD { self.additions } else { value };
+        match value > seen {
+            true => {
+                Changes::Ready { response, next: (counter, if BUG == STUCK_CURSOR { seen } else { value }) }
+            }
+            false => Changes::Pending(CacheKey::new(&[counter as u8])),
+        }
+    }
+
+    fn invalidations(counter: &usize, invalidations: &mut Invalidations) {
+        invalidations.key(&[if BUG == STALE_CACHE { 0 } else { *counter as u8 }]);
+    }
+}
+
+fn counters<const BUG: u8>() -> Simulation<Counters<BUG>> {
+    let generate = |rng: &mut fastrand::Rng| match rng.u8(..5) {
+        0 => Request::Watch((rng.usize(..3), 0)),
+        _ => Request::Write(rng.usize(..3)),
+    };
+    Simulation::<Counters<BUG>>::new(generate).duration(Duration::from_millis(200))
+}
+
+#[test]
+fn a_faulty_watch_fails() {
+    counters::<CORRECT>().run(0..1);
+    fails_with(counters::<STALE_CACHE>(), &["the watcher of", "is not woken"]);
+    fails_with(counters::<STUCK_CURSOR>(), &["never catches up"]);
+    fails_with(counters::<UNSAVED_FIELD>(), &["another result after restoring the snapshot"]);
+    fails_with(Simulation::<Bank<CORRECT>>::new(|_| Request::Watch(0)), &["only watches"]);
+    let unwatched =
+        Simulation::<Rejector>::new(|rng| if rng.bool() { Request::Watch(()) } else { Request::Read(()) });
+    fails_with(unwatched.duration(Duration::from_millis(100)), &["is refused"]);
+}
+
+#[test]
+fn the_generator_sees_the_previous_response() {
+    let simulation = Simulation::<Counters<CORRECT>>::with_responses(|_, previous| {
+        Request::Write(usize::from(previous == Some(5)))
+    });
+    let has_seen_five = simulation.invariant(|counters| assert!(counters.values[1] == 0, "saw five"));
+    fails_with(has_seen_five.duration(Duration::from_millis(200)), &["seed 0 failed", "saw five"]);
 }
 
 #[test]

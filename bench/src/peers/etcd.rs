@@ -5,6 +5,7 @@
 //! reads are linearizable.
 
 mod rpc;
+pub mod watch;
 
 use std::net::IpAddr;
 use std::path::Path;

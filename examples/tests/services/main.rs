@@ -1,5 +1,6 @@
 //! Runs the examples as separate processes on loopback, through leader kills and a replaced member.
 
+mod discovery;
 mod job_queue;
 mod launcher;
 mod sqlite;

@@ -45,7 +45,7 @@ const RECORDED_SEEDS: &[(&str, u64, u64)] = &[
     ("O27", 3, 0), ("O28", 75, 0), ("O29", 24, 0), ("O30", 25, 0), ("O31", 73, 0), ("O32", 8, 0), ("O33", 95, 20),
     ("O35", 1, 4), ("O36", 7, 3), ("O37", 0, 0), ("O38", 25, 2), ("O39", 59, 0), ("O40", 2, 0), ("O41", 0, 6),
     ("G1", 1, 0), ("G4", 8, 0), ("G5", 1, 0), ("P32", 115, 1), ("P34", 115, 0), ("P37", 152, 5), ("Q1", 1, 0),
-    ("Q2", 57, 0), ("Q5", 57, 0), ("Q6", 57, 0),
+    ("Q2", 57, 0), ("Q5", 57, 0), ("Q6", 57, 0), ("Y1", 5, 0), ("Y2", 5, 0), ("Y4", 0, 0),
 ];
 
 #[test]
@@ -217,6 +217,9 @@ fn operator_loses_no_write_and_repairs_group() {
     assert!(summary.coverage[Case::RefusedApplication] > 0, "no client refused another application");
     assert!(summary.coverage[Case::PowerCutAheadOfLeaderSync] > 0, "no power cut met a lagging leader");
     assert!(summary.coverage[Case::ElectionWithSlowFollower] > 0, "no election needed a slow follower");
+    assert!(summary.coverage[Case::WatchedWrite] > 100 * summary.seeds, "the watchers saw few writes");
+    assert!(summary.coverage[Case::WatcherStartsOver] > 0, "no watcher had to start over");
+    assert!(summary.coverage[Case::UnprovenChange] > 0, "no change was refused for its key");
     let [upgrades, skipped] =
         [Case::ApplicationUpgrade, Case::SkippedApplicationUpgrade].map(|case| summary.coverage[case]);
     assert!(upgrades > skipped, "{upgrades} upgrades were checked, and {skipped} skipped");

@@ -7,7 +7,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::app::App;
-use crate::machine::{RequestKind, RestoreError, catch_app_panic, no_response};
+use crate::machine::on_disk::MachineError;
+use crate::machine::{Changes, RequestKind, RestoreError, catch_app_panic, no_response};
 use crate::packed::{self, ignored_fields, is_shallow, pack_checked, skip_value, unpack_slice};
 
 /// The requests and responses of a service, which is all that a [`Client`](crate::Client) needs. Implement it for a
@@ -105,6 +106,24 @@ pub(crate) fn encode_write_response<A: Api>(response: A::Response, out: &mut Vec
     if catch_app_panic(|| encode_response::<A>(&{ response }, out)).is_err() {
         out.clear();
     }
+}
+
+/// Decodes a watcher's query for `watch`, and encodes the result.
+pub(crate) fn watch<A: Api>(
+    query: &[u8],
+    watch: impl FnOnce(A::Query) -> Result<Changes<A::Response, A::Query>, MachineError>,
+) -> Result<Changes, MachineError> {
+    let Ok(query) = decode::<A, _>(query) else { return Ok(Changes::Refused) };
+    Ok(match watch(query)? {
+        Changes::Ready { response: typed_response, next: typed_next } => {
+            let (mut response, mut next) = (Vec::new(), Vec::new());
+            encode_response::<A>(&typed_response, &mut response);
+            encode::<A>(&typed_next, &mut next)
+                .map_or(Changes::Refused, |()| Changes::Ready { response, next })
+        }
+        Changes::Pending(key) => Changes::Pending(key),
+        Changes::Refused => Changes::Refused,
+    })
 }
 
 /// Decodes a response. Ignores unknown fields, because the member may run a later version than its client.

@@ -7,7 +7,7 @@ use std::path::Path;
 use crate::app::api::{self, Api};
 use crate::machine::on_disk::{Batch, DiskStateMachine, MachineError};
 use crate::machine::state_digest::StateDigest;
-use crate::machine::{At, Image, RESPONSE_BYTES_MAX, RequestKind};
+use crate::machine::{At, Changes, Image, Invalidations, RESPONSE_BYTES_MAX, RequestKind};
 
 /// A state machine with typed requests that keeps its state in files, such as an embedded database. Its [`Api`] names the types.
 /// Start it with [`Node::on_disk`](crate::Node::on_disk), and call it through a [`Node`](crate::Node) or a [`Client`](crate::Client).
@@ -50,6 +50,21 @@ pub trait DiskApp: Api + Send + Sized {
     /// its leadership to a healthy voter. If there is none, the caller gets [`Reason::ReadFailed`](crate::Reason::ReadFailed).
     fn read(&self, query: Self::Query) -> Result<Self::Response, MachineError>;
 
+    /// Runs a watcher's query between batches; see [`App::watch`](crate::App::watch). An error counts as in [`Self::read`].
+    fn watch(&self, _query: Self::Query) -> Result<Changes<Self::Response, Self::Query>, MachineError> {
+        Ok(Changes::Refused)
+    }
+
+    /// See [`DiskStateMachine::invalidations`].
+    fn invalidations(&self, _command: &Self::Command, invalidations: &mut Invalidations) {
+        invalidations.everything();
+    }
+
+    /// See [`App::timer_invalidations`](crate::App::timer_invalidations).
+    fn timer_invalidations(&self, _at: At, invalidations: &mut Invalidations) {
+        invalidations.everything();
+    }
+
     /// See [`DiskStateMachine::commit`].
     fn commit(&mut self, batch: Batch<'_>) -> Result<(), MachineError>;
 
@@ -86,6 +101,11 @@ pub trait DiskApp: Api + Send + Sized {
 
     /// See [`DiskStateMachine::on_timer`].
     fn on_timer(&mut self, _at: At) -> Result<(), MachineError> {
+        Ok(())
+    }
+
+    /// See [`DiskStateMachine::on_outage`].
+    fn on_outage(&mut self, _duration_ms: u64, _at: At) -> Result<(), MachineError> {
         Ok(())
     }
 }
@@ -190,6 +210,25 @@ impl<A: DiskApp> DiskStateMachine for TypedDisk<A> {
 
     fn on_timer(&mut self, at: At) -> Result<(), MachineError> {
         self.0.on_timer(at)
+    }
+
+    fn on_outage(&mut self, duration_ms: u64, at: At) -> Result<(), MachineError> {
+        self.0.on_outage(duration_ms, at)
+    }
+
+    fn watch(&self, query: &[u8]) -> Result<Changes, MachineError> {
+        api::watch::<A>(query, |query| self.0.watch(query))
+    }
+
+    fn invalidations(&self, command: &[u8], invalidations: &mut Invalidations) {
+        // An empty command only opens a session, and one that does not decode is never applied.
+        if let Ok(command) = api::decode_strictly::<A>(command) {
+            self.0.invalidations(&command, invalidations);
+        }
+    }
+
+    fn timer_invalidations(&self, at: At, invalidations: &mut Invalidations) {
+        self.0.timer_invalidations(at, invalidations);
     }
 
     fn inner(&self) -> Option<&dyn Any> {

@@ -73,7 +73,7 @@ impl Lineage {
 /// Returns the identities of those `members` that respond in time.
 fn identities(socket: &dyn Socket, group: &Group, mut members: ReplicaSet) -> io::Result<Vec<Identity>> {
     let (nonce, mut request, mut buffer, mut found) = (random_id(), Vec::new(), [0; 2048], Vec::new());
-    group.encode_payload(&RecoveryRequest { nonce, resume: None }.encode(), &mut request);
+    group.encode_payload(&RecoveryRequest { nonce, resume: None, proof: 0 }.encode(), &mut request);
     let (deadline, mut send_at) = (ambient::now() + RESPONSE_TIMEOUT, ambient::now());
     while !members.is_empty() && ambient::now() < deadline {
         if ambient::now() >= send_at {

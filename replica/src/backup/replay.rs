@@ -44,6 +44,7 @@ pub(super) fn replay<M: StateMachine>(
         for (op, entry) in (logged.first.0..).map(OpNumber).zip(entries) {
             let entry = entry.map_err(|error| failed(op, error.to_string()))?;
             if op > applied {
+                service.follows_outage = op == logged.first && batch::follows_outage(&logged.payload);
                 let executed =
                     catch_app_panic(|| service.execute(op, time_ms, entry).map(drop).map_err(|halt| halt.0));
                 executed.unwrap_or_else(Err).map_err(|reason| failed(op, reason))?;

@@ -6,6 +6,7 @@
 mod cluster;
 mod stop;
 mod sync;
+mod watches;
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -20,6 +21,7 @@ use super::requests::check_response;
 use super::session::{CommandTooLong, Group, LocalMessage, RequestError, Session, Step};
 use super::sync::UnsyncedWrites;
 use super::waiting::WaitQueue;
+use super::watches::Watches;
 use super::{Reason, WriteError};
 use crate::util::lock;
 use crate::wire::message::{ClientReply, Conditions, Packet, ReplyStatus, TAG_FRAGMENT_ACK};
@@ -82,6 +84,8 @@ pub(crate) struct Calls {
     pub has_written: bool,
     /// Set if a write may still be asking for its number (W6).
     has_asked: bool,
+    /// It exists from the first watcher on.
+    watches: Option<Box<Watches>>,
 }
 
 impl Calls {
@@ -108,6 +112,7 @@ impl Calls {
             cluster_id: 0,
             has_written: false,
             has_asked: false,
+            watches: None,
         }
     }
 
@@ -116,9 +121,9 @@ impl Calls {
         if let Some(sync) = self.ready_syncs.front() {
             return sync.queued_at;
         }
-        let Some(since) = self.waiting.oldest_queued_at() else { return self.next_timer };
-        let at = if self.has_room() { since } else { since + self.queue_timeout() };
-        Some(self.next_timer.map_or(at, |next_timer| next_timer.min(at)))
+        let start_at = |since| if self.has_room() { since } else { since + self.queue_timeout() };
+        let poll_at = self.watches.as_ref().and_then(|watches| watches.deadline());
+        [self.waiting.oldest_queued_at().map(start_at), self.next_timer, poll_at].into_iter().flatten().min()
     }
 
     fn has_room(&self) -> bool {
@@ -133,7 +138,9 @@ impl Calls {
 
     /// Starts a call, or queues it behind earlier ones.
     pub(crate) fn submit(&mut self, call: Request, now: Instant) {
-        if self.has_room() && self.waiting.oldest_queued_at().is_none() {
+        if matches!(call.mode, Mode::Watch(..))
+            || self.has_room() && self.waiting.oldest_queued_at().is_none()
+        {
             self.start(call, now)
         } else {
             self.waiting.push(call, now)
@@ -149,11 +156,12 @@ impl Calls {
         }
     }
 
-    fn start(&mut self, call: Request, now: Instant) {
+    fn start(&mut self, mut call: Request, now: Instant) {
         match call.mode {
             _ if call.is_abandoned() => {}
             Mode::Placeholder => {}
             Mode::ResetSync => self.unsynced.reset(),
+            Mode::Watch(id, ref mut registration) => self.set_watcher(id, registration.take()),
             Mode::Sync(_) => return self.submit_sync(call, now),
             _ => return self.start_session(call, now),
         }
@@ -266,18 +274,7 @@ impl Calls {
         }
         let slot = &self.slots[index];
         let conditions = self.conditions(slot);
-        if let Some(message) = slot.session.local_message(&self.group, conditions) {
-            self.local_messages.push(message);
-        } else {
-            for payload in slot.session.packets().map(|packet| &packet[HEADER_BYTES..]) {
-                self.outgoing.push_with(slot.session.target(), |out| {
-                    if let Some(conditions) = conditions.filter(|_| payload[0] != TAG_FRAGMENT_ACK) {
-                        conditions.encode(out);
-                    }
-                    out.extend_from_slice(payload);
-                });
-            }
-        }
+        queue_packets(&slot.session, &self.group, conditions, &mut self.outgoing, &mut self.local_messages);
         let at = slot.session.resend_at();
         self.schedule_timer(at);
     }
@@ -300,7 +297,9 @@ impl Calls {
             Packet::Fragment(fragment) => fragment.client,
             _ => return false,
         };
-        let Some(&index) = self.by_session.get(&session) else { return false };
+        let Some(&index) = self.by_session.get(&session) else {
+            return self.on_watch_packet(session, packet, now);
+        };
         let Slot { session, call, refusal, .. } = &mut self.slots[index];
         if let (Packet::Reply(reply), Some(call)) = (packet, call)
             && reply.request == session.request()
@@ -362,6 +361,7 @@ impl Calls {
     pub(crate) fn on_time(&mut self, now: Instant) {
         self.start_ready_syncs(now);
         self.start_waiting(now, true);
+        self.step_watches(|watches| watches.on_time(now));
         if self.next_timer.is_none_or(|at| now < at) {
             return;
         }
@@ -404,6 +404,7 @@ impl Calls {
         self.start_waiting(now, false);
         // These calls have no effect, so their sessions may start. They then time out like all others.
         self.start_ready_syncs(now);
+        self.step_watches(|watches| watches.on_time(now));
         for index in 0..self.slots.len() {
             let Slot { session, call, .. } = &mut self.slots[index];
             if call.is_some()
@@ -458,7 +459,7 @@ impl Calls {
         let has_failed = result.is_err() && applied_in.is_none();
         let (predecessor, successor) = (slot.predecessor.take(), slot.successor.take());
         let ends_session = match &call.mode {
-            Mode::Independent | Mode::Placeholder | Mode::ResetSync => false,
+            Mode::Independent | Mode::Placeholder | Mode::ResetSync | Mode::Watch(..) => false,
             Mode::Sync(sequence) => {
                 let writes = slot.writes;
                 let timeline = self.synced_timeline(result);
@@ -533,6 +534,27 @@ impl Calls {
     /// Takes the completed calls, so that their callers can be woken after `self` is unlocked.
     pub(crate) fn swap_completed(&mut self, empty: &mut Vec<(Request, Outcome)>) {
         std::mem::swap(&mut self.completed, empty);
+    }
+}
+
+/// Queues what a session has to send, for the network or for the member in this process.
+fn queue_packets(
+    session: &Session,
+    group: &Group,
+    conditions: Option<Conditions>,
+    outgoing: &mut Packets,
+    local_messages: &mut Vec<LocalMessage>,
+) {
+    if let Some(message) = session.local_message(group, conditions) {
+        return local_messages.push(message);
+    }
+    for payload in session.packets().map(|packet| &packet[HEADER_BYTES..]) {
+        outgoing.push_with(session.target(), |out| {
+            if let Some(conditions) = conditions.filter(|_| payload[0] != TAG_FRAGMENT_ACK) {
+                conditions.encode(out);
+            }
+            out.extend_from_slice(payload);
+        });
     }
 }
 

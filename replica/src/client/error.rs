@@ -144,6 +144,23 @@ pub enum Reason {
         /// The IDs of those members.
         members: Vec<u8>,
     },
+    /// The history that a [`Watcher`](crate::Watcher) has followed has ended, so its cursor means nothing any more.
+    #[error(
+        "the group was recovered, restored or created again: discard what this watcher has received, and start a new one"
+    )]
+    StartOver,
+    /// The member already serves as many watchers as it can.
+    #[error(
+        "the member already serves its limit of {max} watchers: drop some, or spread them over the followers with follower_reads"
+    )]
+    #[non_exhaustive]
+    TooManyWatchers {
+        /// The limit.
+        max: usize,
+    },
+    /// The leader runs a release without watches.
+    #[error("the leader cannot serve watches: upgrade the members to release 0.3.0")]
+    WatchUnsupported,
 }
 
 impl From<RequestError> for WriteError {

@@ -53,7 +53,7 @@ struct Member {
 impl Member {
     fn query(&mut self, send: &mut impl FnMut(SocketAddr, &[u8])) {
         (self.nonce, self.cluster_id) = (random_id(), None);
-        send(self.resolved, &RecoveryRequest { nonce: self.nonce, resume: None }.encode());
+        send(self.resolved, &RecoveryRequest { nonce: self.nonce, resume: None, proof: 0 }.encode());
     }
 
     /// Records the result of a lookup, and returns whether it is new. The client's socket may fix the address family.

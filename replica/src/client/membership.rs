@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use electrode::MEMBERS_MAX;
+use electrode::auth::Key;
 use electrode::types::ReplicaId;
 
 use self::address_check::{AddressCheck, Intent};
@@ -20,11 +21,12 @@ use super::socket::{Socket, SocketSet, open_socket};
 use super::status_client::{StatusClient, leader};
 use super::status_report::node_statuses;
 use crate::ambient;
+use crate::config::key_file::KeyFile;
 pub use crate::core::identity::{Recovery, RecoveryError};
 use crate::wire::address::MemberAddresses;
 use crate::wire::info::Version;
 use crate::wire::message::{ChangeStatus, Packet};
-use crate::wire::recovery::{Datagram, Step};
+use crate::wire::recovery::{Datagram, Proven, Step};
 
 /// The interval between requests. Each request lets the leader advance the change by one step.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -80,7 +82,8 @@ pub enum Change {
     Possible,
 }
 
-/// Changes a group's membership. It must run on a member's host.
+/// Changes a group's membership. It must run on a member's host, and in a group with keys be able to read the members' key file.
+/// Only [`list`](Self::list) works with the client key alone.
 ///
 /// A member joins with [`add_learner`](Self::add_learner), becomes a voter with [`promote`](Self::promote), a
 /// learner again with [`demote`](Self::demote), and leaves with [`forget`](Self::forget). Each change blocks
@@ -111,6 +114,10 @@ pub struct Membership {
     timeout: Duration,
     dry_run: bool,
     on_progress: Box<dyn FnMut(&str) + Send>,
+    /// Returns the members' current key, which a rotation may change during a long command.
+    pub(crate) member_key: Box<dyn Fn() -> Option<Key> + Send>,
+    /// Whether a member has reported a protocol version at which requests carry proofs. Release 0.2.0 would drop them.
+    needs_proof: bool,
 }
 
 impl std::fmt::Debug for Membership {
@@ -131,7 +138,15 @@ impl Membership {
     pub fn connect(config: &crate::config::Group) -> io::Result<Self> {
         let group = Group::with_key_of(config).map_err(io::Error::other)?;
         let socket = Arc::new(SocketSet::new(open_socket(&group)?));
-        Ok(Self { listeners: Candidates::of(config).map(Box::new), ..Self::with_socket(socket, group) })
+        // Without the key, the members refuse a change, and say why.
+        let path = config.key_file.as_deref().map(std::path::absolute).transpose()?;
+        let member_key =
+            Box::new(move || Some(KeyFile::load(path.as_ref()?).ok()?.keys().sends_with().clone()));
+        Ok(Self {
+            listeners: Candidates::of(config).map(Box::new),
+            member_key,
+            ..Self::with_socket(socket, group)
+        })
     }
 
     pub(crate) fn with_socket(socket: Arc<dyn Socket>, group: Group) -> Self {
@@ -143,6 +158,8 @@ impl Membership {
             timeout: Self::TIMEOUT,
             dry_run: false,
             on_progress: Box::new(|_| ()),
+            member_key: Box::new(|| None),
+            needs_proof: false,
         }
     }
 
@@ -427,16 +444,22 @@ impl Membership {
         Err(waiting_for.map_or(MembershipError::NoLeader, make_error))
     }
 
+    fn proof_key(&self) -> Option<Key> {
+        self.needs_proof.then(&self.member_key)?
+    }
+
     /// Sends every member a probe and the change, if any, then handles responses for one [`POLL_INTERVAL`].
     fn poll_members(
-        &self,
+        &mut self,
         probe: &mut MemberProbe,
         step: Option<Step>,
         mut on_packet: impl FnMut(Packet<'_>, SocketAddr),
     ) -> io::Result<()> {
         let (mut packet, mut buffer) = (Vec::new(), [0; 2048]);
+        let key = step.and_then(|_| self.proof_key());
         for member in self.group.active().iter() {
-            let change = step.and_then(|step| probe.request(member, step));
+            let change =
+                step.and_then(|step| Some(probe.request(member, step)?.proven_with(key.as_ref()).encode()));
             for payload in change.into_iter().chain([probe.inspect_request().encode(), probe.list_request()])
             {
                 self.group.encode_payload(&payload, &mut packet);
@@ -454,7 +477,9 @@ impl Membership {
                 None => {}
             }
         }
-        self.set_addresses(probe.members().iter().map(|member| member.address).collect());
+        let members = probe.members();
+        self.needs_proof = members.iter().any(|member| member.protocol_version >= Some(Version::FIFTH.0));
+        self.set_addresses(members.iter().map(|member| member.address).collect());
         self.group.mark_removed(probe.removed);
         Ok(())
     }

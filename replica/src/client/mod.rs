@@ -25,6 +25,8 @@ pub(crate) mod status_report;
 pub(crate) mod sync;
 mod ticket;
 mod waiting;
+mod watcher;
+mod watches;
 pub(crate) mod worker;
 mod writer;
 
@@ -32,4 +34,5 @@ pub use call::Call;
 pub use error::{Reason, WriteError};
 pub use remote::{Client, RawClient};
 pub use ticket::Ticket;
+pub use watcher::Watcher;
 pub use writer::Writer;

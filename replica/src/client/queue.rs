@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{JoinHandle, ThreadId};
 use std::time::Instant;
@@ -15,6 +16,7 @@ use super::completions::Completion;
 use super::doorbell::{Doorbell, Listener};
 use super::session::LocalMessage;
 use super::sync::UnsyncedWrites;
+use super::watches::Registration;
 use super::{Call, Reason, Ticket, WriteError};
 use crate::machine::RequestKind;
 use crate::util::lock;
@@ -52,6 +54,8 @@ pub(crate) enum Mode {
     Sync(Option<SharedSequence>),
     /// Sends nothing, and forgets the writes that a recovery may have given up.
     ResetSync,
+    /// Registers the watcher with this ID, or removes it.
+    Watch(u64, Option<Registration>),
 }
 
 /// A submitted request. The consumer assigns it a session and handles its retries.
@@ -68,9 +72,9 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    /// Returns whether the request can be dropped. An ordered write is part of its sequence even without a caller.
+    /// Returns whether the request can be dropped. An ordered write and the edit of a watch matter even without a caller.
     pub(crate) fn is_abandoned(&self) -> bool {
-        self.responder.is_closed() && !matches!(self.mode, Mode::Ordered(..))
+        self.responder.is_closed() && !matches!(self.mode, Mode::Ordered(..) | Mode::Watch(..))
     }
 }
 
@@ -92,6 +96,7 @@ pub(crate) struct Queue {
     /// Counts outstanding requests through its reference count: each request holds a clone.
     counter: Arc<()>,
     requests_max: usize,
+    watchers: AtomicU64,
     pub doorbell: Doorbell,
     pub busy_poll: BusyPoll,
 }
@@ -105,6 +110,10 @@ impl Queue {
     pub(crate) fn notify(&self) {
         self.pending().notified = true;
         self.doorbell.ring();
+    }
+
+    pub(super) fn next_watcher_id(&self) -> u64 {
+        self.watchers.fetch_add(1, Ordering::Relaxed)
     }
 
     pub(crate) fn has_requests(&self) -> bool {
@@ -234,6 +243,7 @@ impl Consumer {
             pending: Mutex::default(),
             counter: Arc::default(),
             requests_max,
+            watchers: AtomicU64::new(0),
             doorbell: Doorbell::new()?,
             busy_poll: BusyPoll::new(),
         });

@@ -14,7 +14,7 @@ use super::queue::{Mode, Queue, join};
 use super::session::Group as Members;
 use super::socket::{SocketSet, open_socket};
 use super::worker::Worker;
-use super::{Call, Reason, Ticket, WriteError, Writer, requests};
+use super::{Call, Reason, Ticket, Watcher, WriteError, Writer, requests};
 use crate::app::api::Api;
 use crate::config::group::Group;
 use crate::core::plant::PlantedBugs;
@@ -158,6 +158,12 @@ impl<A: Api> Client<A> {
     pub fn read(&self, query: A::Query) -> Call<A::Response, Reason> {
         requests::read::<A, _>(&query, |query| self.raw.0.queue.clone().read(query))
     }
+
+    /// Returns a [`Watcher`] of a query, which [`App::watch`](crate::App::watch) answers whenever something has changed after its cursor.
+    #[doc(alias = "subscribe")]
+    pub fn watch_changes(&self, query: A::Query) -> Watcher<A::Response> {
+        Watcher::typed::<A>(&self.raw.0.queue, &query)
+    }
 }
 
 /// A client of a replicated [`StateMachine`](crate::StateMachine).
@@ -289,5 +295,11 @@ impl RawClient {
     #[doc(alias = "linearizable", alias = "ReadIndex")]
     pub fn read(&self, query: Vec<u8>) -> Call<Vec<u8>, Reason> {
         Call::new(self.0.queue.clone().read(query))
+    }
+
+    /// Returns a [`Watcher`] of a query, which [`StateMachine::watch`](crate::StateMachine::watch) answers.
+    #[doc(alias = "subscribe")]
+    pub fn watch_changes(&self, query: Vec<u8>) -> Watcher<Vec<u8>> {
+        Watcher::raw(&self.0.queue, query)
     }
 }

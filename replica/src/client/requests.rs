@@ -50,10 +50,13 @@ pub(crate) fn read<A: Api, F>(query: &A::Query, read: impl FnOnce(Vec<u8>) -> F)
 where
     F: Future<Output = Result<Vec<u8>, Reason>> + Send + 'static,
 {
-    let mut bytes = Vec::new();
-    let call =
-        catch_serde(|| api::encode::<A>(query, &mut bytes)).map(|()| read(bytes)).map_err(Reason::Unwritable);
+    let call = encode_query::<A>(query).map(read);
     Call::new(async move { decode_response::<A>(&call?.await?) })
+}
+
+pub(super) fn encode_query<A: Api>(query: &A::Query) -> Result<Vec<u8>, Reason> {
+    let mut bytes = Vec::new();
+    catch_serde(|| api::encode::<A>(query, &mut bytes)).map(|()| bytes).map_err(Reason::Unwritable)
 }
 
 /// Fails if `response` only stands in for one.

@@ -44,8 +44,9 @@ use self::upload::Upload;
 use super::Ticket;
 use crate::ambient;
 use crate::machine::RequestKind;
-use crate::wire::message::{Conditions, FragmentAck, Packet};
-use crate::wire::sync::{SyncRequest, TimelineTag};
+use crate::wire::message::{Conditions, FragmentAck, Packet, READ};
+use crate::wire::sync::{SYNC, SyncRequest, TimelineTag};
+use crate::wire::watch::WATCH;
 
 pub use crate::util::random_id;
 pub use error::RequestError;
@@ -278,8 +279,20 @@ impl<C> Session<C> {
     /// # Panics
     /// Panics if a request is in flight.
     pub fn begin_sync(&mut self, group: &Group, request: SyncRequest, now: Instant) {
-        self.numbering.advance_to_sync();
+        self.numbering.advance_to(READ | SYNC);
         self.start(group, Bytes::copy_from_slice(&request.encode()), now);
+    }
+
+    /// Starts a poll of watchers, like [`Self::begin_as`]. It replaces any poll in flight.
+    pub(super) fn begin_poll(&mut self, group: &Group, poll: Bytes, now: Instant) {
+        self.end();
+        self.numbering.advance_to(WATCH);
+        self.start(group, poll, now);
+    }
+
+    /// Returns whether the request has needed more than one retry since its last progress.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.timer.tries() > 2
     }
 
     /// Returns the timeline in which the current write was applied, once a reply has said so.

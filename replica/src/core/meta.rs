@@ -190,6 +190,12 @@ impl ReplicaMeta {
         }
     }
 
+    /// Returns a number that changes when the group is recovered, restored or created again. It is 0 without a cluster ID.
+    pub(crate) fn history_id(&self) -> u64 {
+        let id = crate::digest::HashChain::seeded(self.cluster_id).word(self.timeline.id).value();
+        if self.cluster_id == 0 { 0 } else { id | 1 }
+    }
+
     /// Switches to the timeline of a recovery, and drops the membership changes that the recovery discarded.
     pub(super) fn enter_timeline(&mut self, timeline: Timeline) {
         (*self.timeline, self.cluster_id) = (timeline, timeline.cluster_id);

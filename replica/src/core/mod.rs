@@ -227,6 +227,7 @@ impl<M: StateMachine> Replica<M> {
         self.poll_restore();
         self.poll_replay_check();
         self.repair_tick();
+        self.executor.watches().into_iter().for_each(|watches| watches.expire(self.ctx.now));
         let Self { ctx, state, peers, .. } = self;
         self.backlog.tick(ctx, state, peers, self.executor.current_call());
         self.donor.tick(ctx, state, peers);

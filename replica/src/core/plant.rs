@@ -177,6 +177,10 @@ plants! {
     Q4, UnsyncedLogUnbounded, "L21", "unit test only: a leader keeps ordering ops however far its disk lags";
     Q5, LeaderBehindFollowerStepsDown, "D29", "with --operator: a leader steps down if one follower syncs before it, although no quorum is faster";
     Q6, SyncingMemberIsSilent, "D33", "with --operator: a member that waits for its disk does not say so";
+    Y1, LostBatchIsSkipped, "L22", "with --operator: a member continues a channel although its client has missed a batch of events";
+    Y2, WatcherMissesRecovery, "L22", "with --operator: a member tells its watchers nothing about its history";
+    Y3, OutageEndsBeforeTimeJumps, "L23", "unit test only: a new leader marks only its first batch, although its time is not confirmed";
+    Y4, ClientKeyChangesGroup, "M19", "with --operator: a member accepts a change of the group without proof of the members' key";
     S8, RecoveryProvesStart, "D6", "scenario only: a replacement's request for recovery ends a new group's wait for its voters";
 }
 

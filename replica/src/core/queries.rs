@@ -82,6 +82,10 @@ impl<M: StateMachine> Replica<M> {
         (!timeline.is_first()).then_some(timeline.start.op)
     }
 
+    pub(crate) fn history_id(&self) -> u64 {
+        self.state.meta().history_id()
+    }
+
     pub(crate) fn timeline_tag(&self) -> TimelineTag {
         TimelineTag::new(&self.state.meta().timeline)
     }

@@ -79,6 +79,7 @@ impl<M: StateMachine> Replica<M> {
         self.syncs.reset();
         self.membership.reset(ctx.now);
         self.cancel_repair();
+        self.unpark_watchers();
         self.update_batch_limit();
     }
 

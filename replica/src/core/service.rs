@@ -8,9 +8,10 @@ use crate::core::large::Partial;
 use crate::core::snapshot::{self, Restored, Snapshot, SnapshotError};
 use crate::digest::{Digest, HashChain};
 use crate::machine::on_disk::{MachineError, OnDisk};
+use crate::machine::read_time::with_read_time;
 use crate::machine::{
     At, CacheKey, Halt, Image, Invalidations, LARGE_RESPONSE_BYTES_MAX, RESPONSE_BYTES_MAX, StateMachine,
-    begin_op, catch_app_panic, no_response,
+    begin_op, catch_app_panic, collect_invalidations, no_response,
 };
 use crate::wire::address::MemberAddresses;
 use crate::wire::batch::BatchEntry;
@@ -32,7 +33,9 @@ pub struct Service<M> {
     addresses: MemberAddresses,
     /// Pending cache invalidations; `None` while they are not tracked.
     invalidations: Option<Invalidations>,
-    /// The last op that has applied a command or run a timer, or 0 if none has since the state was restored.
+    /// Whether the next op is the first of a batch that follows an outage (L23).
+    pub(crate) follows_outage: bool,
+    /// The last op that has applied a command, run a timer or ended an outage, or 0 if none has since the state was restored.
     pub(super) last_change: OpNumber,
 }
 
@@ -60,6 +63,7 @@ impl<M: StateMachine> Service<M> {
             voters: None,
             addresses: MemberAddresses::default(),
             invalidations: None,
+            follows_outage: false,
             last_change: OpNumber(0),
         }
     }
@@ -107,12 +111,14 @@ impl<M: StateMachine> Service<M> {
         entry: BatchEntry<'_>,
         may_defer: bool,
     ) -> Result<Option<&[u8]>, Halt> {
+        // A group has no outage before its first op.
+        let has_outage = std::mem::take(&mut self.follows_outage) && self.clock_ms > 0;
+        let outage_ms = if has_outage { time_ms.saturating_sub(self.clock_ms) } else { 0 };
         self.clock_ms = self.clock_ms.max(time_ms);
         let at = At::new(op.0, self.clock_ms);
         let Self { machine, clients, partial, invalidations, history, last_change, .. } = self;
-        if begin_op(machine, at) {
+        if begin_op(machine, at, outage_ms, invalidations) {
             *last_change = op;
-            invalidations.iter_mut().for_each(|invalidations| invalidations.everything());
         }
         if let Some(cancellation) = Cancellation::parse(&entry) {
             clients.cancel(cancellation);
@@ -124,12 +130,7 @@ impl<M: StateMachine> Service<M> {
         let result = match partial.join(&entry) {
             Some(command) if !entry.is_no_op() && voters.is_none() && address.is_none() => {
                 clients.commit(entry.client, entry.request, |response| {
-                    if let Some(invalidations) = invalidations
-                        && catch_unwind(AssertUnwindSafe(|| machine.invalidations(command, invalidations)))
-                            .is_err()
-                    {
-                        invalidations.everything();
-                    }
+                    collect_invalidations(invalidations, |keys| machine.invalidations(command, keys));
                     if let Some(mut deferred) = history.deferred(command) {
                         machine.prehash(command, &mut deferred);
                     }
@@ -174,9 +175,10 @@ impl<M: StateMachine> Service<M> {
         self.machine.read(command, result);
     }
 
-    /// Like [`Self::read`], but returns false if the state machine panics.
+    /// Like [`Self::read`], for the cache. Returns false if the state machine panics, or asks for the time.
     pub(crate) fn try_read(&self, command: &[u8], result: &mut Vec<u8>) -> bool {
-        catch_unwind(AssertUnwindSafe(|| self.read(command, result))).is_ok()
+        let read = || catch_app_panic(|| self.read(command, result));
+        matches!(with_read_time(self.clock_ms, read), (Ok(()), false))
     }
 
     /// Runs a query at an estimate of the cluster time. Returns false if the machine panics.
@@ -274,6 +276,7 @@ impl<M: StateMachine> Service<M> {
                 voters,
                 addresses,
                 invalidations: None,
+                follows_outage: false,
                 last_change: OpNumber(0),
             },
             op,
@@ -312,6 +315,21 @@ impl<M: StateMachine> Service<M> {
         if let Some(own) = &mut self.invalidations {
             std::mem::swap(own, invalidations);
         }
+    }
+
+    /// Starts to collect the invalidations of the next ops apart from those for the cache, which it returns.
+    pub(crate) fn begin_invalidations(&mut self) -> Option<Invalidations> {
+        self.invalidations.replace(Invalidations::default())
+    }
+
+    /// Returns the invalidations since [`Self::begin_invalidations`], and adds them to those `for_cache`.
+    pub(crate) fn end_invalidations(&mut self, for_cache: Option<Invalidations>) -> Invalidations {
+        let new = std::mem::replace(&mut self.invalidations, for_cache).unwrap_or_default();
+        if let Some(for_cache) = &mut self.invalidations {
+            for_cache.keys.extend(&new.keys);
+            for_cache.all |= new.all;
+        }
+        new
     }
 
     pub(crate) fn has_invalidations(&self) -> bool {
@@ -426,6 +444,31 @@ mod tests {
         let command = crate::Typed::<Faulty>::encode_command(&7).unwrap();
         assert_eq!(service.apply(OpNumber(1), 0, BatchEntry::whole(1, 1, &command)), Some(&[7][..]));
         assert!(service.invalidations.unwrap().all);
+    }
+
+    #[test]
+    fn response_that_uses_the_time_is_not_cached() {
+        #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+        struct Clock;
+
+        impl crate::App for Clock {
+            type Command = ();
+            type Query = bool;
+            type Answer = Option<u64>;
+
+            fn apply(&mut self, (): (), _: At) -> Option<u64> {
+                None
+            }
+
+            fn read(&self, uses_time: bool) -> Option<u64> {
+                uses_time.then(crate::read_time_ms)?
+            }
+        }
+
+        let service = super::Service::<crate::Typed<Clock>>::new(8);
+        let is_cached =
+            |uses_time: bool| service.try_read(&rmp_serde::to_vec(&uses_time).unwrap(), &mut Vec::new());
+        assert_eq!([false, true].map(is_cached), [true, false]);
     }
 
     #[test]

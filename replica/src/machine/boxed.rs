@@ -6,7 +6,8 @@ use std::io::Read;
 use super::on_disk::{MachineError, OnDisk};
 use super::state_digest::StateDigest;
 use super::{
-    At, CacheKey, Factory, Halt, Image, Invalidations, RequestKind, RestoreError, StateMachine, Stats,
+    At, CacheKey, Changes, Factory, Halt, Image, Invalidations, RequestKind, RestoreError, StateMachine,
+    Stats,
 };
 use crate::digest::HashBeside;
 
@@ -46,6 +47,12 @@ impl StateMachine for Box<dyn StateMachine> {
         (**self).on_timer(at);
     }
 
+    fn on_outage(&mut self, duration_ms: u64, at: At) {
+        (**self).on_outage(duration_ms, at);
+    }
+
+    forward!(fn watch(&self, query: &[u8]) -> Result<Changes, MachineError>);
+    forward!(fn timer_invalidations(&self, at: At, invalidations: &mut Invalidations));
     forward!(fn read(&self, query: &[u8], response: &mut Vec<u8>));
     forward!(fn app_state(&self) -> Option<&dyn Any>);
     forward!(fn run_query(&self, query: &[u8], time_ms: Option<u64>, response: &mut Vec<u8>) -> Result<(), MachineError>);

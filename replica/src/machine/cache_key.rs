@@ -1,10 +1,10 @@
-//! How a state machine names the responses in the kernel read cache, and invalidates them.
+//! How a state machine names the parts of its state on which cached responses and watchers depend, and invalidates them.
 
 use electrode::endpoint::Validity;
 
 use crate::digest::HashChain;
 
-/// A key in the kernel read cache: the one part of the state that a response depends on.
+/// The one part of the state that a cached response or a [pending watcher](crate::Changes::Pending) depends on.
 ///
 /// The leader's kernel serves repeated queries without waking the process, until a command lists the key in
 /// its [`Invalidations`] or the response expires.
@@ -20,10 +20,15 @@ impl CacheKey {
         Self { key: hash(name), until_ms: None }
     }
 
-    /// Expires the cached response at `time_ms`, in cluster time ([`At::time_ms`](crate::At::time_ms)).
+    /// Expires the cached response at `time_ms`, in cluster time ([`At::time_ms`](crate::At::time_ms)). This wakes no watcher.
     #[must_use]
     pub fn until_ms(self, time_ms: Option<u64>) -> Self {
         Self { until_ms: time_ms, ..self }
+    }
+
+    /// Returns the key as [`Invalidations`] lists it.
+    pub(crate) fn hash(self) -> u64 {
+        self.key
     }
 
     pub(crate) fn to_endpoint_key(self) -> Validity {

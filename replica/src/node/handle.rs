@@ -10,7 +10,7 @@ use electrode::Choice;
 use crate::app::api::Api;
 use crate::client::queue::Mode;
 use crate::client::queue::join;
-use crate::client::{Call, Reason, Ticket, WriteError, Writer, requests, session};
+use crate::client::{Call, Reason, Ticket, Watcher, WriteError, Writer, requests, session};
 use crate::machine::RequestKind;
 use crate::node::admin::Admin;
 use crate::node::admin::probes::Probes;
@@ -151,6 +151,12 @@ impl<A: Api> Node<A> {
         requests::read::<A, _>(&query, |query| self.raw.0.admin.queue.clone().read(query))
     }
 
+    /// Returns a [`Watcher`] of a query, which [`App::watch`](crate::App::watch) answers whenever something has changed after its cursor.
+    #[doc(alias = "subscribe")]
+    pub fn watch_changes(&self, query: A::Query) -> Watcher<A::Response> {
+        Watcher::typed::<A>(&self.raw.0.admin.queue, &query)
+    }
+
     /// Reads this member's state without contacting the others. The response may be stale.
     ///
     /// # Errors
@@ -224,7 +230,7 @@ impl<A> Node<A> {
 /// | `check`, `has_room_for` | admitting a request | |
 /// | `advance`, `commit`, `sync` | changing the state | |
 /// | `stats`, `reclaim_ops` | describing the state | |
-/// | `DiskApp::read`, `try_read` | reading | An error, unlike a panic, makes the member `Failing`. |
+/// | `DiskApp::read`, `try_read`, `watch` | reading | An error, unlike a panic, makes the member `Failing`. |
 /// | `expires_at_ms` | caching | The leader serves that read without its lease. |
 /// | `image`, `snapshot`, `state_digest` | starting a snapshot or a divergence check | |
 /// | the closure of an `Image` or a `StateDigest` | encoding or hashing | |
@@ -342,6 +348,12 @@ impl RawNode {
         Call::new(self.0.admin.queue.clone().read(query))
     }
 
+    /// Returns a [`Watcher`] of a query, which [`StateMachine::watch`](crate::StateMachine::watch) answers.
+    #[doc(alias = "subscribe")]
+    pub fn watch_changes(&self, query: Vec<u8>) -> Watcher<Vec<u8>> {
+        Watcher::raw(&self.0.admin.queue, query)
+    }
+
     /// Reads this member's state without contacting the others. The response may be stale.
     ///
     /// # Errors
@@ -451,7 +463,7 @@ impl<A: Api> Node<A> {
     /// `check` may skip states, because it runs once for all commands that are applied together. After a restart, it first runs when
     /// the state is loaded. There is no timeout: drop the call to stop waiting.
     ///
-    /// Each waiting call delays the node's writes. For many observers, wait once per process, and pass the result on.
+    /// Each waiting call delays the node's writes. For many observers, use [`Self::watch_changes`].
     ///
     /// # Errors
     ///
@@ -466,7 +478,7 @@ impl<A: Api> Node<A> {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias = "long poll", alias = "subscribe")]
+    #[doc(alias = "long poll")]
     pub fn wait_until<T: Send + 'static>(
         &self,
         check: impl FnMut(&A) -> Option<T> + Send + 'static,

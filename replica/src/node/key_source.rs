@@ -4,11 +4,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use electrode::Endpoint;
+use electrode::auth::Key;
 
 use crate::client::session::Group;
 use crate::config::key_file::{KeyFile, KeyFileError, KeyIds};
 use crate::node::environment::Environment;
 use crate::node::settings::ReloadError;
+use crate::wire::recovery::Proven;
 
 /// A replica's key file, and the keys in use.
 #[derive(Debug)]
@@ -17,6 +19,7 @@ pub(crate) struct KeySource {
     /// The settings at the start. Those that concern keys cannot change without a restart.
     group: Box<crate::config::Group>,
     requested: bool,
+    keys: Vec<Key>,
     key_ids: KeyIds,
     /// The ID and the fingerprint of each key in use.
     pub(super) fingerprints: Vec<(u32, u32)>,
@@ -36,20 +39,25 @@ impl KeySource {
     ) -> Option<Self> {
         let (path, group) = (group.key_file.clone()?, Box::new(group.clone()));
         let (clients, environment) = (clients.clone(), Arc::clone(environment));
-        let (requested, key_ids, fingerprints, summary) = Default::default();
-        Some(Self { path, group, requested, key_ids, fingerprints, summary, clients, environment })
+        let (requested, keys, key_ids, fingerprints, summary) = Default::default();
+        Some(Self { path, group, requested, keys, key_ids, fingerprints, summary, clients, environment })
     }
 
     fn apply_keys(&mut self, file: &KeyFile) {
         self.key_ids = file.ids();
-        self.fingerprints =
-            file.keys().slots().iter().flatten().map(|key| (key.id(), key.fingerprint())).collect();
+        self.keys = file.keys().slots().into_iter().flatten().collect();
+        self.fingerprints = self.keys.iter().map(|key| (key.id(), key.fingerprint())).collect();
         self.summary = file.to_string();
         self.clients.set_key(file.for_clients().keys().sends_with());
     }
 
     pub(super) fn read_for_member(&mut self) -> Result<KeyFile, KeyFileError> {
         self.environment.read_keys(&self.path, &self.group).inspect(|file| self.apply_keys(file))
+    }
+
+    /// Returns whether the sender of a request holds one of the keys in use.
+    pub(super) fn has_proof(&self, request: impl Proven) -> bool {
+        self.keys.iter().any(|key| request.proven_with(Some(key)) == request)
     }
 
     pub(super) fn summary(&self) -> &str {

@@ -61,13 +61,25 @@ pub enum Case {
     PowerCutAheadOfLeaderSync,
     /// An election needs a follower whose saves outlast all timeouts.
     ElectionWithSlowFollower,
+    /// A watcher receives a write.
+    WatchedWrite,
+    /// A watcher is told to start over.
+    WatcherStartsOver,
+    /// The members refuse a change that has no proof of their key.
+    UnprovenChange,
     /// A state transfer replaces a state machine's lost files before the next probe.
     TransferOverLostFiles,
 }
 
 /// How often each [`Case`] has occurred.
-#[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct Coverage([u64; Case::TransferOverLostFiles as usize + 1]);
+
+impl Default for Coverage {
+    fn default() -> Self {
+        Self([0; _])
+    }
+}
 
 impl Index<Case> for Coverage {
     type Output = u64;

@@ -2,6 +2,7 @@
 
 mod recorder;
 mod replay;
+mod watchers;
 
 use std::fmt;
 use std::ops::Range;
@@ -11,8 +12,8 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use crate::app::{App, Typed, pack};
-use crate::machine::{Factory, RequestKind, StateMachine};
+use crate::app::{App, Typed, api, pack};
+use crate::machine::{Factory, StateMachine};
 use crate::packed::skip_value;
 use crate::simulate::fault_profile::{FaultProfile, MS};
 use crate::simulate::panics::{capture_panics, panic_message};
@@ -33,8 +34,12 @@ pub enum Request<C, Q> {
     Write(C),
     /// A linearizable query.
     Read(Q),
+    /// Starts a watcher with this query, and asks the generator for another request. The first 100 watchers of a seed
+    /// follow the replay of the log, from the op that was committed last.
+    Watch(Q),
 }
 
+type RawRequest = Request<Vec<u8>, Vec<u8>>;
 type MakeWorkload<S> = dyn Fn(Vec<Invariant<S>>) -> Box<dyn Workload>;
 
 /// Tests a state machine in a simulated cluster with faults. Needs the Cargo feature `simulation`.
@@ -46,11 +51,12 @@ type MakeWorkload<S> = dyn Fn(Vec<Invariant<S>>) -> Box<dyn Workload>;
 /// - a response differs from that replay, or a read is not linearizable;
 /// - members differ in their responses or in [`Stats::digest`](crate::Stats::digest), or do not converge after the faults;
 /// - the state machine panics, halts, rejects a request, or cannot restore its snapshot;
+/// - a [watcher](Request::Watch) is refused, is not woken for a change, never gets past one, or fares differently on a restored snapshot;
 /// - an [invariant](Self::invariant) does not hold.
 ///
 /// A write that the leader refuses because the state is full, or because it has not heard a member's feature level yet, is no failure.
 /// Encoded states are not compared, so a difference must show in a response or a digest; [`assert_deterministic`](super::assert_deterministic) compares them.
-/// Responses that depend on the time given to [`StateMachine::read_at_time`] are not checked.
+/// Responses that depend on the time given to [`StateMachine::read_at_time`] or [`read_time_ms`](crate::read_time_ms) are not checked.
 ///
 /// Use few keys, so that the state stays small. After the faults, the members have 4 s to converge, over packets of
 /// only 256 bytes. The simulation runs much faster if your `Cargo.toml` optimises it:
@@ -102,15 +108,31 @@ impl<A: App> Simulation<A> {
     pub fn new(
         mut generate: impl FnMut(&mut Rng) -> Request<A::Command, A::Query> + Clone + Send + 'static,
     ) -> Self {
-        let encode = move |rng: &mut Rng| match generate(rng) {
+        Self::with_responses(move |rng, _| generate(rng))
+    }
+
+    /// Like [`Self::new`], but `generate` also gets the response to the client's previous request, if that has succeeded. Use it
+    /// for commands that need the result of an earlier one, such as the ID of a lease.
+    pub fn with_responses(
+        mut generate: impl FnMut(&mut Rng, Option<A::Answer>) -> Request<A::Command, A::Query>
+        + Clone
+        + Send
+        + 'static,
+    ) -> Self {
+        let encode_query = |query: A::Query| {
+            let mut bytes = Vec::new();
+            pack(&query, &mut bytes).expect("cannot encode a query");
+            bytes
+        };
+        let encode = move |rng: &mut Rng, previous: Option<&[u8]>| match generate(
+            rng,
+            previous.and_then(|bytes| api::decode_response::<A>(bytes).ok()),
+        ) {
             Request::Write(command) => {
-                (RequestKind::Write, Typed::<A>::encode_command(&command).expect("cannot encode a command"))
+                Request::Write(Typed::<A>::encode_command(&command).expect("cannot encode a command"))
             }
-            Request::Read(query) => {
-                let mut bytes = Vec::new();
-                pack(&query, &mut bytes).expect("cannot encode a query");
-                (RequestKind::Read, bytes)
-            }
+            Request::Read(query) => Request::Read(encode_query(query)),
+            Request::Watch(query) => Request::Watch(encode_query(query)),
         };
         // A command is encoded as its version and then its value, so skip the version.
         let format = |bytes: &[u8]| {
@@ -126,15 +148,19 @@ impl<M: StateMachine> Simulation<M> {
         make: impl Fn() -> M + Send + Sync + 'static,
         mut generate: impl FnMut(&mut Rng) -> Request<Vec<u8>, Vec<u8>> + Clone + Send + 'static,
     ) -> Self {
-        let encode = move |rng: &mut Rng| match generate(rng) {
-            Request::Write(command) => (RequestKind::Write, command),
-            Request::Read(query) => (RequestKind::Read, query),
-        };
+        Self::raw_with_responses(make, move |rng, _| generate(rng))
+    }
+
+    /// Like [`Self::with_responses`], for a [`StateMachine`].
+    pub fn raw_with_responses(
+        make: impl Fn() -> M + Send + Sync + 'static,
+        generate: impl FnMut(&mut Rng, Option<&[u8]>) -> Request<Vec<u8>, Vec<u8>> + Clone + Send + 'static,
+    ) -> Self {
         Self::from_parts(
             Factory::new(make),
             |machine| machine,
             |bytes| format!("\"{}\"", bytes.escape_ascii()),
-            encode,
+            generate,
         )
     }
 }
@@ -144,7 +170,7 @@ impl<S: 'static> Simulation<S> {
         factory: Factory<M>,
         state: fn(&M) -> &S,
         format: fn(&[u8]) -> String,
-        generate: impl FnMut(&mut Rng) -> (RequestKind, Vec<u8>) + Clone + Send + 'static,
+        generate: impl FnMut(&mut Rng, Option<&[u8]>) -> RawRequest + Clone + Send + 'static,
     ) -> Self {
         let make_workload = Box::new(move |invariants: Vec<Invariant<S>>| {
             let invariant =

@@ -1,7 +1,8 @@
 //! The payload of a Prepare: a timestamp, followed by one entry per op.
 //!
 //! The timestamp `time_ms u64` is the cluster time at which the leader sent the batch. It is the state
-//! machine's only clock, so all replicas see the same time at the same op. An entry is `{client u64, request
+//! machine's only clock, so all replicas see the same time at the same op. From protocol version 5 on, its highest bit
+//! marks a batch that follows an outage (L23). An entry is `{client u64, request
 //! u64, command_bytes u16, part u16, parts u16, reserved [u8; 2]}` and the command. Entries carry no op
 //! numbers: entry i of the batch `first..=last` is op `first + i`.
 //!
@@ -18,7 +19,7 @@
 
 use super::address::MemberAddress;
 use super::fields::{MessageError, check_reserved, encode_length, split};
-use bytes::BufMut;
+use bytes::{BufMut, Bytes};
 use electrode::types::ReplicaSet;
 use zerocopy::byteorder::little_endian::{U16, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -28,6 +29,9 @@ pub const ENTRY_HEADER_BYTES: usize = size_of::<EntryHeader>();
 
 /// The length of the batch header.
 pub const BATCH_HEADER_BYTES: usize = size_of::<BatchHeader>();
+
+/// The bit of the timestamp that marks the end of an outage.
+const OUTAGE: u64 = 1 << 63;
 
 const _: () = assert!(ENTRY_HEADER_BYTES == 24 && BATCH_HEADER_BYTES == 8);
 
@@ -132,13 +136,26 @@ pub fn encode_header(time_ms: u64, out: &mut impl BufMut) {
 /// Panics if `payload` is shorter than the header.
 pub fn stamp(payload: &mut [u8], time_ms: u64) {
     let (header, _) = BatchHeader::mut_from_prefix(payload).expect("begins with its header");
-    header.time_ms = time_ms.into();
+    header.time_ms = time_ms.min(!OUTAGE).into();
+}
+
+/// Returns a copy of a batch, with the mark that the group may have served nobody since the previous batch.
+pub(crate) fn with_outage(payload: &[u8]) -> Bytes {
+    let mut marked = payload.to_vec();
+    let (header, _) = BatchHeader::mut_from_prefix(&mut marked).expect("begins with its header");
+    header.time_ms = (header.time_ms.get() | OUTAGE).into();
+    marked.into()
+}
+
+/// Returns whether a batch has the mark of [`with_outage`].
+pub(crate) fn follows_outage(payload: &[u8]) -> bool {
+    BatchHeader::ref_from_prefix(payload).is_ok_and(|(header, _)| header.time_ms.get() & OUTAGE != 0)
 }
 
 /// Returns a batch's timestamp and an iterator over its entries, which ends after the first error.
 pub fn open(payload: &[u8]) -> Result<(u64, Entries<'_>), MessageError> {
     let (header, rest) = split::<BatchHeader>("batch", payload)?;
-    Ok((header.time_ms.get(), Entries { rest }))
+    Ok((header.time_ms.get() & !OUTAGE, Entries { rest }))
 }
 
 /// Returns the new voters if this batch changes them.
@@ -243,7 +260,7 @@ mod tests {
     proptest! {
         #[test]
         fn batches_round_trip(
-            time_ms: u64,
+            time_ms in 0..OUTAGE,
             ops in proptest::collection::vec(
                 (any::<u64>(), any::<u64>(), proptest::collection::vec(any::<u8>(), 0..40)), 0..20),
         ) {
@@ -253,7 +270,9 @@ mod tests {
                 BatchEntry::whole(*client, *request, command).encode(&mut payload);
             }
             stamp(&mut payload, time_ms);
-            let (time, read) = open(&payload).unwrap();
+            let marked = with_outage(&payload);
+            prop_assert_eq!([&payload[..], &marked].map(follows_outage), [false, true]);
+            let (time, read) = open(&marked).unwrap();
             prop_assert_eq!(time, time_ms);
             let read: Vec<_> = read.map(Result::unwrap).collect();
             let entry_bytes = read.iter().map(BatchEntry::encoded_bytes).sum::<usize>();

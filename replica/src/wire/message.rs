@@ -287,6 +287,9 @@ impl<'a> ClientReply<'a> {
     /// In a `TryAgain`: too many requests are in flight.
     pub const BUSY: &'static [u8] = b"busy";
 
+    /// In a `TryAgain`: no watcher has a change, and the member responds to the poll when one has (L22).
+    pub(crate) const UNCHANGED: &'static [u8] = b"unchanged";
+
     /// In a `TryAgain`: the leader cannot reach a quorum.
     pub const NO_QUORUM: &'static [u8] = b"alone";
 

@@ -22,3 +22,4 @@ pub(crate) mod recovery;
 pub(crate) mod stamp;
 pub(crate) mod sync;
 pub(crate) mod voters;
+pub(crate) mod watch;

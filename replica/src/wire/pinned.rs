@@ -185,7 +185,7 @@ fn payloads() -> Vec<Vec<u8>> {
         Step::Transfer { view: VIEW, to: Some(member) },
         Step::AcceptState { member, dry_run },
     ];
-    all.extend(steps.map(|step| Request { nonce, seen: (5, OP), step }.encode()));
+    all.extend(steps.map(|step| Request { nonce, seen: (5, OP), step, proof: 0 }.encode()));
     let response = Response {
         nonce,
         member,
@@ -216,7 +216,7 @@ fn payloads() -> Vec<Vec<u8>> {
     let resume = Some((1, TIMELINE));
     all.extend([
         response.encode(),
-        RecoveryRequest { nonce, resume }.encode(),
+        RecoveryRequest { nonce, resume, proof: 0 }.encode(),
         status.encode(),
         beacon.encode(),
     ]);

@@ -1,9 +1,12 @@
 //! Administrative requests: a tag, a bincode body and zeros up to a fixed length.
 //! A request is as long as its response, which prevents amplification attacks.
 
+use electrode::auth::Key;
+use electrode::internal::abi::Header;
 use electrode::types::{OpNumber, ReplicaId, View};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use zerocopy::FromZeros;
 
 use super::history::Timeline;
 use super::identity::Identity;
@@ -54,6 +57,8 @@ pub struct Request {
     /// detect a stale or replayed request (M10).
     pub seen: (u32, OpNumber),
     pub step: Step,
+    /// See [`Proven`].
+    pub proof: u64,
 }
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,9 +98,31 @@ pub trait Datagram: Serialize + DeserializeOwned {
     }
 }
 
+/// A request that can prove that its sender holds the members' key (M19). A proof of 0 is none, and equals the padding of release 0.2.0.
+pub(crate) trait Proven: Datagram + Copy + PartialEq {
+    fn with_proof(self, proof: u64) -> Self;
+
+    fn proven_with(self, key: Option<&Key>) -> Self {
+        // No datagram has a header of zeros, so a proof is never the tag of one.
+        self.with_proof(key.map_or(0, |key| key.tag(&Header::new_zeroed(), &self.with_proof(0).encode())))
+    }
+}
+
+impl Proven for Request {
+    fn with_proof(self, proof: u64) -> Self {
+        Self { proof, ..self }
+    }
+}
+
+impl Proven for RecoveryRequest {
+    fn with_proof(self, proof: u64) -> Self {
+        Self { proof, ..self }
+    }
+}
+
 impl Request {
     pub fn new(nonce: u64, step: Step) -> Self {
-        Self { nonce, seen: Default::default(), step }
+        Self { nonce, seen: Default::default(), step, proof: 0 }
     }
 }
 
@@ -114,12 +141,14 @@ pub struct RecoveryRequest {
     /// The random ID of a process start, and the timeline (branch of the log) that a recovery begins. If the
     /// receiver has that start ID, it resumes in the timeline before it responds (D13).
     pub(crate) resume: Option<(u64, Timeline)>,
+    /// See [`Proven`].
+    pub proof: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryStatus {
     pub nonce: u64,
-    /// The request came from a member's host.
+    /// The request came from a member's host, with proof of the members' key if the group needs that.
     pub authorized: bool,
     pub is_durable: bool,
     pub was_rolled_back: bool,
@@ -151,7 +180,8 @@ mod tests {
 
     #[test]
     fn only_a_whole_padded_request_parses() {
-        let request = Request { nonce: 7, seen: (3, OpNumber(9)), step: Step::Upgrade { dry_run: true } };
+        let request =
+            Request { nonce: 7, seen: (3, OpNumber(9)), step: Step::Upgrade { dry_run: true }, proof: 5 };
         let mut datagram = request.encode();
         assert_eq!(Request::parse(&datagram), Some(request));
         assert_eq!(Response::parse(&datagram), None);

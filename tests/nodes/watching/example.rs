@@ -1,59 +1,35 @@
-use electrode_replica::{App, At, Node};
-use imbl::{OrdMap, Vector};
+use std::collections::BTreeMap;
+
+use electrode_replica::{App, At, CacheKey, Changes, Invalidations};
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 
-const EVENTS_MAX: usize = 1000;
-
+/// The messages of each room.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct Settings {
-    values: OrdMap<String, String>,
-    /// The latest changes, and the number of all changes so far.
-    events: Vector<(String, String)>,
-    count: u64,
-}
+pub struct Rooms(BTreeMap<String, Vec<String>>);
 
-impl App for Settings {
+impl App for Rooms {
     type Command = (String, String);
-    type Query = String;
-    type Answer = Option<String>;
+    /// A room and a cursor: how many of its messages the caller has.
+    type Query = (String, usize);
+    type Answer = Vec<String>;
 
-    fn apply(&mut self, (key, value): (String, String), _: At) -> Option<String> {
-        if self.events.len() == EVENTS_MAX {
-            self.events.pop_front();
+    fn apply(&mut self, (room, message): (String, String), _: At) -> Vec<String> {
+        self.0.entry(room).or_default().push(message);
+        Vec::new()
+    }
+
+    fn read(&self, (room, seen): (String, usize)) -> Vec<String> {
+        self.0.get(&room).into_iter().flatten().skip(seen).take(100).cloned().collect()
+    }
+
+    fn watch(&self, (room, seen): (String, usize)) -> Changes<Vec<String>, (String, usize)> {
+        match self.read((room.clone(), seen)) {
+            messages if messages.is_empty() => Changes::Pending(CacheKey::new(room.as_bytes())),
+            messages => Changes::Ready { next: (room, seen + messages.len()), response: messages },
         }
-        self.events.push_back((key.clone(), value.clone()));
-        self.count += 1;
-        self.values.insert(key, value)
     }
 
-    fn read(&self, key: String) -> Option<String> {
-        self.values.get(&key).cloned()
+    fn invalidations((room, _): &(String, String), invalidations: &mut Invalidations) {
+        invalidations.key(room.as_bytes());
     }
-}
-
-/// Passes the changed state to all observers, until the node stops. Run this once per process.
-pub async fn publish(node: Node<Settings>, latest: watch::Sender<Settings>) {
-    let mut seen = 0;
-    while let Ok(state) = node.wait_until(move |state| (state.count != seen).then(|| state.clone())).await {
-        seen = state.count;
-        latest.send_replace(state);
-    }
-}
-
-#[derive(Debug, PartialEq)]
-pub enum Update {
-    Changes(Vec<(String, String)>),
-    /// The observer has missed some changes, and must replace its copy.
-    All(OrdMap<String, String>),
-}
-
-/// Waits for the changes after `cursor`, which is 0 at first. Returns them with the next cursor, unless the node has stopped.
-pub async fn next_update(latest: &mut watch::Receiver<Settings>, cursor: u64) -> Option<(Update, u64)> {
-    let state = latest.wait_for(|state| state.count > cursor).await.ok()?;
-    let update = match state.events.len().checked_sub((state.count - cursor) as usize) {
-        Some(seen) => Update::Changes(state.events.focus().narrow(seen..).into_iter().cloned().collect()),
-        None => Update::All(state.values.clone()),
-    };
-    Some((update, state.count))
 }

@@ -17,16 +17,16 @@ const MEMBERS: usize = 3;
 const PORT: u16 = 7000;
 
 /// A running group. Its fields are dropped in this order.
-struct Members<A> {
+pub struct Members<A> {
     nodes: Vec<Node<A>>,
-    client: Client<A>,
+    pub clients: Vec<Client<A>>,
     _fabric: Fabric,
     _dir: TempDir,
 }
 
 impl<A: Values> Members<A> {
     /// Starts the members with the settings that `Group::init` writes. The first one leads.
-    fn start(builder: impl Fn(Group, u8) -> Builder<Node<A>>) -> Result<Self> {
+    pub fn start(builder: impl Fn(Group, u8) -> Builder<Node<A>>, clients: usize) -> Result<Self> {
         let fabric = Fabric::new(FabricConfig { hosts: MEMBERS + 1, ..FabricConfig::default() })?;
         let (fabric, dir) = (fabric.with_multicast_routes()?, tempfile::tempdir()?);
         let (hosts, path) = (&fabric.hosts()[..MEMBERS], dir.path().join("cluster.toml"));
@@ -38,14 +38,15 @@ impl<A: Values> Members<A> {
             let builder = builder.endpoint(|config| config.backend = Backend::Ebpf);
             nodes.push(host.netns().run(|| builder.start())??);
         }
-        let client = fabric.host(MEMBERS).netns().run(|| Client::connect(&group))??;
+        let connect = || (0..clients).map(|_| Client::connect(&group)).collect::<std::io::Result<_>>();
+        let clients = fabric.host(MEMBERS).netns().run(connect)??;
         nodes[0].write((0, Bytes::new())).wait()?;
-        Ok(Self { nodes, client, _fabric: fabric, _dir: dir })
+        Ok(Self { nodes, clients, _fabric: fabric, _dir: dir })
     }
 
     fn target(&self, interface: &str, member: usize) -> Target<A> {
         match interface {
-            "Client" => Target::Client(self.client.clone()),
+            "Client" => Target::Client(self.clients[0].clone()),
             "Writer" => Target::Writer(self.nodes[member].writer()),
             _ => Target::Node(self.nodes[member].clone()),
         }
@@ -112,7 +113,7 @@ fn compare_app<A: Values>(
         return Ok(());
     }
     let (runtime, dir, duration) = (runtime()?, tempfile::tempdir()?, comparisons.duration);
-    let (redis, members) = (Redis::start(&runtime, dir.path(), &SYNCED, 0)?, Members::start(builder)?);
+    let (redis, members) = (Redis::start(&runtime, dir.path(), &SYNCED, 0)?, Members::start(builder, 1)?);
     for row @ &Row { interface, payload_bytes: bytes, clients, .. } in &rows {
         let reads = row.operation == "read";
         comparisons.add(row, if interface == "Client" { ONE_MEMBER } else { BOTH_ROLES }, |system| {

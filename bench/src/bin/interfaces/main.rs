@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | [`protocol`] | `Endpoint` and the raft-rs adapter | the UDP backend, and raft-rs over TCP |
 //! | [`library`] | `Node`, `Client`, `Writer` and `DiskApp` | SET and GET of Redis |
+//! | `watches` | the watchers of a `Client` | etcd with TLS, if it is installed |
 //! | [`commands`] | the Redis commands | Redis |
 //! | [`operations`] | backup, restore, restart and catch-up | Redis |
 //!
@@ -18,6 +19,8 @@ mod operations;
 mod protocol;
 mod resp;
 mod servers;
+#[cfg(feature = "etcd")]
+mod watches;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -76,6 +79,8 @@ fn compare(args: Args) -> Result<u8> {
     let mut comparisons = Comparisons::new(args.only, args.seconds, args.repeat.into(), Stop::on_signals()?);
     protocol::compare(&mut comparisons)?;
     library::compare(&mut comparisons)?;
+    #[cfg(feature = "etcd")]
+    watches::compare(&mut comparisons)?;
     commands::compare(&mut comparisons, &program)?;
     operations::compare(&mut comparisons, &program, usize::from(args.state_mb) * 1_000_000)?;
     comparisons.publish(args.json.as_deref()).map(|()| 0)

@@ -53,17 +53,17 @@ struct PutResponse {}
 
 /// A Range or DeleteRange request for one key.
 #[derive(Clone, PartialEq, Message)]
-struct KeyRequest {
+pub(super) struct KeyRequest {
     #[prost(bytes = "vec", tag = "1")]
-    key: Vec<u8>,
+    pub key: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct KeyValue {
+pub(super) struct KeyValue {
     #[prost(bytes = "vec", tag = "1")]
     key: Vec<u8>,
     #[prost(bytes = "vec", tag = "5")]
-    value: Vec<u8>,
+    pub value: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -97,6 +97,13 @@ struct StatusResponse {
 
 /// Returns the leader's host, if all members agree.
 pub async fn leader(hosts: &[IpAddr]) -> Result<IpAddr, RpcError> {
+    leader_through(hosts, endpoint).await
+}
+
+pub(super) async fn leader_through(
+    hosts: &[IpAddr],
+    endpoint: impl Fn(IpAddr) -> Result<Endpoint, RpcError>,
+) -> Result<IpAddr, RpcError> {
     let mut found: Option<(u64, Option<IpAddr>)> = None;
     for &host in hosts {
         let mut grpc = Grpc::new(endpoint(host)?.connect().await?);
@@ -127,25 +134,32 @@ pub async fn connect(host: IpAddr, sessions: usize) -> Result<Vec<Client>, RpcEr
 }
 
 fn endpoint(host: IpAddr) -> Result<Endpoint, RpcError> {
-    Ok(Endpoint::from_shared(url(host, CLIENT_PORT))?
-        .tcp_nodelay(true)
-        .timeout(TIMEOUT)
-        .connect_timeout(TIMEOUT))
+    endpoint_at(url(host, CLIENT_PORT))
+}
+
+pub(super) fn endpoint_at(url: String) -> Result<Endpoint, RpcError> {
+    Ok(Endpoint::from_shared(url)?.tcp_nodelay(true).timeout(TIMEOUT).connect_timeout(TIMEOUT))
 }
 
 /// One session.
+#[derive(Clone)]
 pub struct Client {
-    grpc: Grpc<Channel>,
+    pub(super) grpc: Grpc<Channel>,
 }
 
 impl Client {
+    /// Stores a value.
+    pub async fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), RpcError> {
+        let request = PutRequest { key: key.to_vec(), value: value.to_vec() };
+        call(&mut self.grpc, PUT, request).await.map(|PutResponse {}| ())
+    }
+
     /// Executes a command of Electrode's store, and writes the response in that store's encoding.
     pub async fn execute(&mut self, command: &[u8], result: &mut Vec<u8>) -> Result<(), RpcError> {
         result.clear();
         match Command::parse(command) {
             Ok(Command::Set { key, value }) => {
-                let request = PutRequest { key: key.to_vec(), value: value.to_vec() };
-                let _: PutResponse = call(&mut self.grpc, PUT, request).await?;
+                self.put(key, value).await?;
                 Outcome::Done.encode(result);
             }
             Ok(Command::Get { key }) => {

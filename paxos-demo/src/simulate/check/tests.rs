@@ -30,7 +30,16 @@ fn text(value: &str) -> Vec<u8> {
 }
 
 fn op(client: u64, request: u64) -> Committed {
-    Committed { value: 0, time_ms: 0, client, request, command: increment(), part: 0, parts: 0 }
+    Committed {
+        value: 0,
+        time_ms: 0,
+        follows_outage: false,
+        client,
+        request,
+        command: increment(),
+        part: 0,
+        parts: 0,
+    }
 }
 
 /// Returns the response to an increment that was sent when clients had already observed op `after`.

@@ -22,6 +22,8 @@ impl Calls {
     /// Fails all calls. Each error tells whether the write may have been applied.
     pub(crate) fn stop(&mut self, reason: &str) {
         self.refuse_queued([], reason);
+        // Each watcher registers again, and so learns the reason.
+        self.watches = None;
         for index in 0..self.slots.len() {
             let slot = &self.slots[index];
             if let Some(call) = &slot.call {

@@ -13,7 +13,7 @@ use super::Member;
 use super::address_check::AddressCheck;
 use crate::client::session::{Group, random_id};
 use crate::wire::message::{MemberList, MemberListRequest};
-use crate::wire::recovery::{Datagram, Request, Response, Step};
+use crate::wire::recovery::{Request, Response, Step};
 
 #[derive(Default)]
 pub(super) struct MemberProbe {
@@ -47,10 +47,10 @@ impl MemberProbe {
     }
 
     /// Returns the request for a change, once the member has been inspected.
-    pub(crate) fn request(&mut self, to: ReplicaId, step: Step) -> Option<Vec<u8>> {
+    pub(crate) fn request(&mut self, to: ReplicaId, step: Step) -> Option<Request> {
         let step = self.check.as_mut().map_or(Some(step), |check| check.step_for(to, step))?;
         // `seen` echoes the member's incarnation and commit number, so that the request cannot be replayed later.
-        self.member_states.get(&to).map(|seen| Request { nonce: self.nonce, seen: *seen, step }.encode())
+        self.member_states.get(&to).map(|seen| Request { seen: *seen, ..Request::new(self.nonce, step) })
     }
 
     pub(crate) fn on_inspected(&mut self, response: &Response) {

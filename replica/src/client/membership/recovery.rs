@@ -8,6 +8,7 @@ use super::{Membership, POLL_INTERVAL, RESPONSE_TIMEOUT};
 use crate::ambient;
 use crate::client::session::random_id;
 use crate::core::identity::{Coordinator, Recovery, RecoveryError};
+use crate::wire::recovery::{Datagram, Proven, RecoveryRequest};
 
 impl Membership {
     /// Resumes a `process` or `disk` group from its best log, after a majority has lost log entries or whole data directories.
@@ -66,8 +67,11 @@ impl Membership {
     /// Sends one request to each member and collects responses for one poll interval.
     fn exchange(&self, coordinator: &mut Coordinator) -> io::Result<()> {
         let (mut packet, mut buffer) = (Vec::new(), [0; 2048]);
+        let key = self.proof_key();
         for (member, address) in (0..).map(ReplicaId).zip(self.group.members()) {
-            self.group.encode_payload(&coordinator.request(member), &mut packet);
+            let request =
+                RecoveryRequest::parse(&coordinator.request(member)).expect("the coordinator has encoded it");
+            self.group.encode_payload(&request.proven_with(key.as_ref()).encode(), &mut packet);
             // Send to removed members too, because the chosen log may not contain their removal.
             self.socket.send_datagram(&packet, *address)?;
         }

@@ -160,7 +160,7 @@ impl Group {
         self.paths.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn reads_at(&self) -> Option<usize> {
+    pub(crate) fn reads_at(&self) -> Option<usize> {
         self.reads_at
     }
 

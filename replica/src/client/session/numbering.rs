@@ -4,7 +4,6 @@ use crate::client::Ticket;
 use crate::machine::RequestKind;
 use crate::wire::message::{LOCAL, READ};
 use crate::wire::stamp;
-use crate::wire::sync::SYNC;
 
 /// The number of a first write whose client does not know yet how to number it. It claims to be a second write, so a
 /// leader of any release refuses it, and the refusal has the right number (W6).
@@ -72,10 +71,10 @@ impl Numbering {
         };
     }
 
-    /// Numbers a sync request. It counts as a read that only the leader can serve.
-    pub(crate) fn advance_to_sync(&mut self) {
+    /// Numbers a sync request or a poll of watchers, which counts as a read and has these `marks`.
+    pub(crate) fn advance_to(&mut self, marks: u64) {
         (self.reads, self.requests, self.is_asking) = (self.reads + 1, self.requests + 1, false);
-        self.request = READ | SYNC | self.reads;
+        self.request = marks | self.reads;
     }
 
     pub(crate) fn restart(&mut self, session: u64) {

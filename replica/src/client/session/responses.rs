@@ -66,6 +66,14 @@ impl<C> Session<C> {
             }
             ReplyStatus::Large => self.on_large_result(group, reply, now),
             ReplyStatus::NotLeader => self.on_redirect(group, reply, now),
+            ReplyStatus::TryAgain if reply.result == ClientReply::UNCHANGED => {
+                self.timer.on_response(&self.route, leader, now);
+                self.timer.on_unchanged(group, now);
+                (self.attempts, self.discovery) = Default::default();
+                self.attempts.has_response = true;
+                self.route.on_progress();
+                self.wait()
+            }
             ReplyStatus::TryAgain => {
                 let reason = match reply.result {
                     ClientReply::BUSY => OVERLOADED,

@@ -20,6 +20,10 @@ const INTERVALS_MIN: u32 = 4;
 /// slow path, so the interval grows only in steps, each of which later responses must confirm.
 const SAMPLE_INTERVALS_MAX: u32 = 8;
 
+/// A poll of watchers is repeated after this many retry intervals, but no later than [`POLL_INTERVAL_MAX`].
+const POLL_RETRIES: u32 = 4;
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
 #[derive(Debug)]
 pub(super) struct RetryTimer {
     started: Instant,
@@ -138,6 +142,12 @@ impl RetryTimer {
 
     pub(crate) fn postpone(&mut self, group: &Group, now: Instant) {
         self.retry_at = (now + self.interval).min(self.deadline(group)).max(now);
+    }
+
+    /// Restarts the timeout of a poll, because a member has confirmed that nothing has changed.
+    pub(crate) fn on_unchanged(&mut self, group: &Group, now: Instant) {
+        (self.started, self.tries, self.probe_at, self.interval) = (now, 1, None, self.base_interval);
+        self.retry_at = now + (group.retry() * POLL_RETRIES).min(POLL_INTERVAL_MAX).min(group.timeout() / 2);
     }
 
     pub(crate) fn stop_retrying(&mut self, group: &Group) {

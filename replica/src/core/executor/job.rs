@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use bytes::Bytes;
 use electrode::types::OpNumber;
 
+use super::watches::{Applied, Watches};
 use crate::ambient;
 use crate::core::action::{BatchFlaw, Fatal};
 use crate::core::events::MachineCall;
@@ -18,6 +19,7 @@ use crate::core::sessions::Caller;
 use crate::core::snapshot::Snapshot;
 use crate::core::stored_batches::StoredBatches;
 use crate::digest::{Digest, HashChain};
+use crate::machine::read_time::with_read_time;
 use crate::machine::state_digest::StateDigest;
 use crate::machine::{Image, StateMachine, catch_app_panic, expiry_ms};
 use crate::packed::SnapshotEncoding;
@@ -89,6 +91,8 @@ pub(crate) enum Answer {
     Short(Range<usize>),
     /// The buffer that the state machine has filled, because a copy would take longer than an allocation.
     Long(Bytes),
+    /// The read is a poll of watchers that have no change.
+    Unchanged,
 }
 
 /// The output of a job. The ranges index into `bytes`.
@@ -107,6 +111,17 @@ pub(crate) struct Results {
     pub record_bytes: u64,
     pub cluster_id: Option<u64>,
     pub failure: Option<Fatal>,
+}
+
+impl Results {
+    /// Adds the answer to a poll of watchers, if there is one, and returns its length.
+    fn add_poll(&mut self, answered: Option<(Read, Answer)>, datagram_bytes: usize) -> usize {
+        let Some((poll, answer)) = answered else { return 0 };
+        let bytes = if let Answer::Long(result) = &answer { result.len() } else { 0 };
+        let fits = poll.kind == ReadKind::Leader || bytes <= poll.caller.result_bytes_max(datagram_bytes);
+        self.reads.push((poll, fits.then_some(answer)));
+        bytes
+    }
 }
 
 /// The kind of state machine call that a job is executing, readable from other threads.
@@ -128,6 +143,9 @@ pub(crate) struct Job<M> {
     pub service: Service<M>,
     pub applied: OpNumber,
     pub call: CurrentCall,
+    /// An estimate of the cluster time, which may lag behind the state's.
+    pub(super) time_ms: u64,
+    pub(super) watches: Watches,
     pub(in crate::core) results: Results,
     pub(super) commit: OpNumber,
     /// The batches to apply. The first contains the op after `applied`.
@@ -150,11 +168,13 @@ pub(crate) struct Job<M> {
 }
 
 impl<M: StateMachine> Job<M> {
-    pub(super) fn new(service: Service<M>, stored_batches: StoredBatches) -> Self {
+    pub(super) fn new(service: Service<M>, stored_batches: StoredBatches, watches: Watches) -> Self {
         Self {
             service,
             applied: OpNumber(0),
             call: CurrentCall::default(),
+            time_ms: 0,
+            watches,
             results: Results::default(),
             commit: OpNumber(0),
             batches: VecDeque::new(),
@@ -169,6 +189,11 @@ impl<M: StateMachine> Job<M> {
             reads_first: false,
             scratch: Vec::new(),
         }
+    }
+
+    /// Returns the time that a query can ask for.
+    pub(crate) fn read_time_ms(&self) -> u64 {
+        self.time_ms.max(self.service.clock_ms())
     }
 
     /// Runs the job, calling `may_continue` before each read and op. If that returns false, the remaining
@@ -225,21 +250,40 @@ impl<M: StateMachine> Job<M> {
     }
 
     fn read(&mut self, may_continue: &mut impl FnMut() -> bool) {
-        let Self { service, reads, results, scratch, .. } = self;
+        let time_ms = self.read_time_ms();
+        let Self { service, reads, results, scratch, watches, .. } = self;
         self.call.set(MachineCall::Read);
+        let state =
+            Applied { machine: service.machine(), op: self.applied, datagram_bytes: self.datagram_bytes };
         let (mut wasted_bytes, mut long_bytes) = (0, 0);
-        while !reads.is_empty()
+        // Reads and woken watchers take turns, so that neither starves.
+        let mut is_watchers_turn = !self.reads_first;
+        while (!reads.is_empty() || watches.has_woken())
             && results.bytes.len() + long_bytes < RESULT_BYTES_MAX
             && may_continue()
-            && let Some(read) = reads.pop_front()
         {
+            is_watchers_turn = !is_watchers_turn && watches.has_woken();
+            let read = reads.pop_front_if(|_| !is_watchers_turn);
+            let Some(read) = read else {
+                long_bytes +=
+                    results.add_poll(watches.serve_woken(&state, may_continue), state.datagram_bytes);
+                continue;
+            };
+            if read.caller.is_watch() {
+                let answered = watches.serve(&read, &state, may_continue).map(|answer| (read, answer));
+                long_bytes += results.add_poll(answered, state.datagram_bytes);
+                continue;
+            }
             let is_leader = read.kind == ReadKind::Leader;
             scratch.clear();
             let is_answered = (is_leader || wasted_bytes <= WASTED_BYTES_MAX)
                 && (read.kind != ReadKind::Quorum || expiry_ms(service.machine(), &read.query).is_none())
-                && match service.try_read_at(&read.query, read.time_ms, scratch) {
-                    Ok(has_result) => has_result,
-                    Err(error) => {
+                && match with_read_time(time_ms, || service.try_read_at(&read.query, read.time_ms, scratch)) {
+                    // A follower's estimate of the time can lag far behind.
+                    (Ok(has_result), has_used_time) => {
+                        has_result && !(has_used_time && read.kind == ReadKind::Quorum)
+                    }
+                    (Err(error), _) => {
                         results.failed_reads.push((read, error.to_string()));
                         continue;
                     }
@@ -261,6 +305,7 @@ impl<M: StateMachine> Job<M> {
 
     fn apply(&mut self, may_continue: &mut impl FnMut() -> bool) {
         self.call.set(MachineCall::Apply);
+        let for_cache = (!self.watches.is_empty()).then(|| self.service.begin_invalidations());
         while self.applied < self.commit
             && let Some(batch) = self.batches.pop_front()
         {
@@ -274,6 +319,9 @@ impl<M: StateMachine> Job<M> {
             }
         }
         self.service.end_ops();
+        if let Some(for_cache) = for_cache {
+            self.watches.wake(&self.service.end_invalidations(for_cache));
+        }
         if let Some(machine) = self.service.on_disk().filter(|_| self.results.failure.is_none()) {
             match machine.end_batch() {
                 Ok(bytes) => self.results.record_bytes += bytes,
@@ -309,6 +357,7 @@ impl<M: StateMachine> Job<M> {
                     .bytes(entry.command);
                 self.results.cluster_id = Some(id.value().max(1));
             }
+            self.service.follows_outage = op == first && batch::follows_outage(&batch.payload);
             let response = self
                 .service
                 .execute_next(op, time_ms, entry)

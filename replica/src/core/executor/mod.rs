@@ -5,6 +5,7 @@
 
 mod backlog;
 mod job;
+mod watches;
 
 use std::collections::VecDeque;
 
@@ -25,6 +26,7 @@ use crate::wire::info::Version;
 pub(crate) use backlog::{BACKLOG_OPS_MAX, Backlog, MachineLoad, hang_timeout_ns};
 pub(crate) use job::{Answer, Job, Pinned, PinnedState, Read, ReadKind, Results};
 use job::{CurrentCall, SnapshotRequest};
+use watches::Watches;
 
 /// The maximum number of batches in one job.
 const BATCHES_MAX: usize = 1024;
@@ -75,7 +77,7 @@ impl<M: StateMachine> Executor<M> {
     pub(crate) fn new(ctx: &Context, mut service: Service<M>) -> Self {
         let is_on_disk = service.durable_machine().is_some();
         let waits_for_storage = is_on_disk && !ctx.planted(PlantedBug::ApplyBeforeStored);
-        let job = Box::new(Job::new(service, ctx.stored_batches.clone()));
+        let job = Box::new(Job::new(service, ctx.stored_batches.clone(), Watches::new(ctx)));
         let (summary, snapshots, replacement) = Default::default();
         Self {
             call: job.call.clone(),
@@ -145,6 +147,11 @@ impl<M: StateMachine> Executor<M> {
         self.job.as_mut().map(|job| (&mut job.reads, job.service.machine()))
     }
 
+    /// Returns the watchers, or `None` while a job is running.
+    pub(crate) fn watches(&mut self) -> Option<&mut Watches> {
+        self.job.as_mut().map(|job| &mut job.watches)
+    }
+
     pub(crate) fn queued_reads(&self) -> usize {
         self.job.as_ref().map_or(0, |job| job.reads.len())
     }
@@ -169,6 +176,7 @@ impl<M: StateMachine> Executor<M> {
             state.applied() < self.apply_limit(state)
                 || !job.snapshots.is_empty()
                 || !job.reads.is_empty()
+                || job.watches.has_woken()
                 || !self.snapshots.is_empty()
                 || job.retired.is_some()
                 || job.pins_state
@@ -177,10 +185,11 @@ impl<M: StateMachine> Executor<M> {
         self.job.as_deref().is_some_and(has_work) && state.role() != Role::Stopped
     }
 
-    /// Gives the job the committed ops and the snapshot requests.
+    /// Gives the job the committed ops and the snapshot requests. `time_ms` is an estimate of the cluster time at `now`.
     pub(crate) fn fill_job(
         &mut self,
         state: &State,
+        (now, time_ms): (u64, u64),
         datagram_bytes: impl FnOnce() -> usize,
     ) -> Option<&mut Job<M>> {
         let (limit, job) = (self.apply_limit(state), self.job.as_deref_mut()?);
@@ -191,8 +200,10 @@ impl<M: StateMachine> Executor<M> {
                 state.log().entries_from(queued.next()).take_while(|batch| batch.first <= job.commit);
             job.batches.extend(committed.take(BATCHES_MAX - job.batches.len()).cloned());
         }
-        if !job.reads.is_empty() {
+        job.time_ms = time_ms;
+        if !job.reads.is_empty() || !job.watches.is_empty() {
             job.datagram_bytes = datagram_bytes();
+            (job.watches.now, job.watches.history) = (now, state.meta().history_id());
         }
         job.pins_state |= self.pin_at.take_if(|op| *op <= job.applied) == Some(job.applied);
         job.commit = job.commit.min(self.pin_at.unwrap_or(limit));
@@ -236,6 +247,7 @@ impl<M: StateMachine> Executor<M> {
         let results = std::mem::take(&mut job.results);
         self.snapshots.extend(results.snapshots.iter().map(|(request, _)| request.clone()));
         job.batches.clear();
+        job.watches.clear();
         job.applied = state.applied();
         job.retired = Some(std::mem::replace(&mut job.service, service));
     }

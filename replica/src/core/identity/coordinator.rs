@@ -58,7 +58,9 @@ pub enum RecoveryError {
     )]
     AllEmpty,
     /// The caller is not on a member's host.
-    #[error("a group can be recovered only from the host of one of its members")]
+    #[error(
+        "a group can be recovered only from the host of one of its members, by a user who can read the current key_file of cluster.toml if it names one"
+    )]
     Unauthorized,
     /// The group keeps no log.
     #[error("durability memory keeps no log to recover from")]
@@ -107,7 +109,7 @@ impl Coordinator {
 
     pub(crate) fn request(&self, member: ReplicaId) -> Vec<u8> {
         let resume = self.participants.get(&member).map(|start_id| (*start_id, self.timeline));
-        RecoveryRequest { nonce: self.nonce, resume }.encode()
+        RecoveryRequest { nonce: self.nonce, resume, proof: 0 }.encode()
     }
 
     pub(crate) fn on_response(&mut self, payload: &[u8]) {

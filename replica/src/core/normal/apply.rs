@@ -8,7 +8,7 @@ use crate::core::large::{RESULT_BYTES_MAX, Resume};
 use crate::core::plant::PlantedBug;
 use crate::core::{Replica, Role, Warning};
 use crate::machine::{StateMachine, no_response};
-use crate::wire::message::ReplyStatus;
+use crate::wire::message::{ClientReply, ReplyStatus};
 
 /// The state machine counts as slow after a job that took longer than this. Reads are then not added to the
 /// kernel read cache, because filling the cache re-executes the read outside of a job. Retries of reads that
@@ -67,7 +67,8 @@ impl<M: StateMachine> Replica<M> {
 
     fn fill_job(&mut self) -> Option<&mut Job<M>> {
         let is_alive = self.state.role() != Role::Stopped;
-        self.executor.fill_job(&self.state, || self.peers.client_result_bytes()).filter(|_| is_alive)
+        let time = (self.ctx.now, self.time.extrapolated_ms(self.ctx.now));
+        self.executor.fill_job(&self.state, time, || self.peers.client_result_bytes()).filter(|_| is_alive)
     }
 
     /// Call this when the commit number has advanced. The next job applies the ops.
@@ -118,6 +119,9 @@ impl<M: StateMachine> Replica<M> {
         while let Some((read, cause)) = self.executor.outcome().1.failed_reads.pop() {
             self.deliver_failed_read(&read, &cause);
         }
+        if let Some(cause) = self.executor.watches().and_then(|watches| watches.failure.take()) {
+            self.on_read_failed(&cause);
+        }
         if let Some(pinned) = pinned.filter(|_| self.state.role() != Role::Stopped) {
             self.on_pinned(pinned);
         }
@@ -127,6 +131,7 @@ impl<M: StateMachine> Replica<M> {
         let result = answer.map(|answer| match answer {
             Answer::Short(range) => &job_bytes[range.clone()],
             Answer::Long(bytes) => &bytes[..],
+            Answer::Unchanged => ClientReply::UNCHANGED,
         });
         let (caller, is_quick) = (read.caller, !self.is_machine_slow());
         let Self { ctx, state, .. } = self;
@@ -144,6 +149,11 @@ impl<M: StateMachine> Replica<M> {
             }
             (_, None) => self.route(caller, &read.query, None, false),
             (ReadKind::Leader, _) if !state.is_leader() => self.route(caller, &read.query, None, false),
+            // The client does not repeat its request at once, so this counts as no refusal.
+            (_, Some(result)) if matches!(answer, Some(Answer::Unchanged)) => {
+                let reply = caller.response(state, ReplyStatus::TryAgain, result);
+                ctx.send_datagram(caller.address, reply.encoded_bytes(), |out| reply.encode(out));
+            }
             (ReadKind::Leader, Some(result)) if result.len() > caller.result_bytes_max(datagram_bytes) => {
                 let owned = match answer {
                     Some(Answer::Long(bytes)) if stand_in.is_none() => bytes.clone(),
@@ -155,6 +165,7 @@ impl<M: StateMachine> Replica<M> {
                     self.reply_try_again(caller);
                 }
             }
+            (_, Some(result)) if caller.is_watch() => caller.reply(ctx, state, ReplyStatus::Ok, result),
             (kind, Some(result)) => {
                 if kind == ReadKind::Leader {
                     // A leader that still serves reads after a fault has found no successor. Clear the fault,
@@ -167,6 +178,13 @@ impl<M: StateMachine> Replica<M> {
                 ctx.counters.quorum_reads += u64::from(kind == ReadKind::Quorum);
                 caller.reply(ctx, state, ReplyStatus::Ok, result);
             }
+        }
+    }
+
+    /// Asks the clients whose watchers wait here to poll again, so that they find out at once who serves them now.
+    pub(in crate::core) fn unpark_watchers(&mut self) {
+        for caller in self.executor.watches().into_iter().flat_map(|watches| watches.unpark()) {
+            caller.reply(&mut self.ctx, &self.state, ReplyStatus::Ok, &[]);
         }
     }
 

@@ -5,6 +5,7 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
 use super::check_quorum::CheckQuorum;
 use super::divergence::{FingerprintBroadcaster, fingerprint};
+use super::outage::Outage;
 use super::slow_disk::SyncRace;
 use crate::core::log::LogEntry;
 use crate::core::peers::{Missing, resend};
@@ -48,6 +49,7 @@ pub(crate) struct Leader {
     reclaim_at: u64,
     fingerprints: FingerprintBroadcaster,
     pub(super) sync_race: SyncRace,
+    pub(super) outage: Outage,
     /// Whether other members reach voters that this leader does not. Those could form a quorum without a slow disk (D33).
     pub(super) misses_voters: bool,
 }
@@ -69,6 +71,7 @@ impl Leader {
             reclaim_at: ctx.now,
             fingerprints: FingerprintBroadcaster::default(),
             sync_race: SyncRace::default(),
+            outage: Outage::AFTER_ELECTION,
             misses_voters: false,
         }
     }
@@ -85,6 +88,11 @@ impl Leader {
 
     pub(crate) fn has_quorum(&self, ctx: &Context, heard_at: impl FnOnce() -> u64) -> bool {
         self.check_quorum.has_quorum(ctx.now, ctx.config.step_down_ns, heard_at)
+    }
+
+    /// Whether the heartbeat is overdue by a leader timeout, as after a pause of the process.
+    pub(super) fn has_stood_still(&self, ctx: &Context) -> bool {
+        ctx.now >= self.heartbeat_at.saturating_add(ctx.config.leader_timeout_ns)
     }
 
     pub(crate) fn heartbeat_now(&mut self, now: u64) {
@@ -203,7 +211,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Assigns op numbers to a batch, appends it to the log and broadcasts it.
     pub(in crate::core) fn prepare(&mut self, ops: u64, queued_at: u64, payload: Bytes) {
-        let acks_after_sync = self.acks_after_sync();
+        let (acks_after_sync, payload) = (self.acks_after_sync(), self.mark_outage(payload));
         let Self { ctx, state, leader, .. } = self;
         assert!(state.is_leader(), "only the leader orders ops");
         let (first, last) = (state.last_op().next(), OpNumber(state.last_op().0 + ops));
@@ -360,6 +368,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(in crate::core) fn leader_tick(&mut self) {
+        self.check_outage();
         let (now, timeout, voters) = (self.ctx.now, self.ctx.config.step_down_ns, self.state.voters());
         let Self { ctx, state, peers, leader, .. } = self;
         self.sessions.expire(now);

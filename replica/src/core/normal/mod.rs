@@ -9,6 +9,7 @@ mod faults;
 mod features;
 mod follower;
 mod leader;
+mod outage;
 mod repair;
 mod replay_check;
 mod requests;

@@ -92,7 +92,7 @@ impl<M: StateMachine> Replica<M> {
         if self.hold_for_successor(caller) {
             return;
         }
-        let is_sync = caller.request & (READ | SYNC) == READ | SYNC;
+        let is_sync = caller.request & (READ | SYNC) == READ | SYNC && !caller.is_watch();
         if self.state.is_leader() && is_sync {
             self.on_sync_request(caller, command);
         } else if self.state.is_leader() {
@@ -276,8 +276,12 @@ impl<M: StateMachine> Replica<M> {
             return false;
         }
         let (machine, version) = (self.executor.idle_service().machine(), self.protocol_version());
-        let classify = || {
-            Some((machine.check(command, declared)?, machine.required_protocol_version(command) > version))
+        let classify = || match caller.is_watch() {
+            true => Some((RequestKind::Read, false)),
+            false => Some((
+                machine.check(command, declared)?,
+                machine.required_protocol_version(command) > version,
+            )),
         };
         let (kind, is_too_new) = self.ctx.catch_panic(classify).flatten().filter(|_| is_valid).unzip();
         match kind {
@@ -410,7 +414,10 @@ impl<M: StateMachine> Replica<M> {
         self.reads.lease.renew(&self.ctx, &self.state, &self.peers);
         let waiting = self.reads.leader.count();
         if waiting > 0 && self.ctx.uses_lease {
-            self.reads.lease.mark_used();
+            // The renewals of a lease are ops, and watchers must log nothing.
+            if !self.reads.leader.has_only_watches() {
+                self.reads.lease.mark_used();
+            }
             if now < self.lease_until() {
                 self.answer_reads(true);
                 self.ctx.counters.reads_by_lease += (waiting - self.reads.leader.count()) as u64;

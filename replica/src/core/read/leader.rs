@@ -55,6 +55,10 @@ impl LeaderReads {
         self.waiting.iter().chain(&self.expired).any(|read| read.caller.id() == caller.id())
     }
 
+    pub(crate) fn has_only_watches(&self) -> bool {
+        self.waiting.iter().chain(&self.expired).all(|read| read.caller.is_watch())
+    }
+
     pub(crate) fn count(&self) -> usize {
         self.waiting.len() + self.expired.len()
     }
@@ -171,7 +175,7 @@ impl LeaderReads {
         let is_timer_due =
             count > 0 && !has_lease && machine.next_timer_ms().is_some_and(|due_ms| due_ms <= now_ms);
         for read in waiting.drain(..count) {
-            let expires_at_ms = expiry_ms(machine, &read.query);
+            let expires_at_ms = if read.caller.is_watch() { None } else { expiry_ms(machine, &read.query) };
             if is_timer_due || expires_at_ms.is_some_and(|end_ms| end_ms <= now_ms) {
                 expired.push_back(read);
             } else {

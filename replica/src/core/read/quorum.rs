@@ -74,7 +74,7 @@ impl QuorumReads {
             // Only a local query can be longer. The leader has a limit for the memory of such queries.
             && query.len() <= ctx.config.payload_bytes_max
             && ctx.catch_panic(|| {
-                super::is_query(machine, state, query) && machine.expires_at_ms(query).is_none()
+                caller.is_watch() || super::is_query(machine, state, query) && machine.expires_at_ms(query).is_none()
             }) == Some(true);
         if accepts {
             let reuses =

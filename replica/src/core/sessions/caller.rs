@@ -28,6 +28,12 @@ impl Caller {
         (self.client, self.request)
     }
 
+    /// Whether the request is the poll of a client's watchers.
+    #[inline]
+    pub(crate) fn is_watch(self) -> bool {
+        crate::wire::watch::is_watch(self.request)
+    }
+
     /// Returns the longest result that a reply can carry, given that a datagram holds `datagram_bytes`.
     /// The node's own calls take any result at once. Other clients must ask for a long one, so that they can make room first.
     pub(crate) fn result_bytes_max(self, datagram_bytes: usize) -> usize {

@@ -201,3 +201,71 @@ fn writes_wait_for_a_third_clock_if_two_disagree_after_a_restart() {
     group.report_clock(6010, NOON + 6010, 0, NOON + 6010);
     assert_eq!(group.write_timestamp(6010, NOON + 6010), NOON + 6010);
 }
+
+/// Commits a write, and returns whether its batch follows an outage.
+fn write_follows_outage(leader: &mut Replica, now_ms: u64, client: u64) -> bool {
+    leader.set_wall_clock(NOON + now_ms);
+    submit(leader, now_ms * MS, client, 1, &set("v"));
+    drain(leader);
+    let last = leader.log().get(leader.log().last_op()).unwrap().payload.clone();
+    commit_to(leader, now_ms * MS, leader.log().last_op());
+    batch::follows_outage(&last)
+}
+
+fn upgraded_leader(members: usize, version: crate::wire::info::Version) -> Replica {
+    let mut leader = leading(members);
+    leader.state.update_meta(&mut leader.ctx, |meta| meta.protocol_version = Some(version));
+    leader
+}
+
+/// L23: the leader's process is paused after its second write.
+#[test]
+fn batches_after_an_election_or_a_pause_are_marked_from_version_5_on() {
+    use crate::wire::info::Version;
+    for (version, marks) in
+        [(Version::FIFTH, [true, false, true, false]), (Version::EXACT_SNAPSHOTS, [false; 4])]
+    {
+        let mut leader = upgraded_leader(1, version);
+        assert_eq!([1, 2, 5000, 5001].map(|ms| write_follows_outage(&mut leader, ms, ms)), marks);
+    }
+}
+
+/// L23: one of two voters falls silent, so the leader stays in its view. Its ticks go on, so it has not stood still.
+#[test]
+fn batch_is_marked_after_the_leader_has_lacked_a_quorum() {
+    for (is_heard, is_marked) in [(true, false), (false, true)] {
+        let mut leader = upgraded_leader(2, crate::wire::info::Version::FIFTH);
+        for ms in (10..8000).step_by(10) {
+            leader.set_wall_clock(NOON + ms);
+            if is_heard || !(3000..6000).contains(&ms) {
+                leader.on_member_heard(ms * MS, id(1), incarnation_of(1));
+            }
+            if ms == 2000 {
+                let host = Some((NOON + ms, u64::MAX));
+                deliver(&mut leader, ms * MS, 1, info_message(|info| info.host = host));
+                assert!(write_follows_outage(&mut leader, ms, 1));
+            }
+            leader.on_tick(ms * MS);
+            drain(&mut leader);
+        }
+        assert_eq!(write_follows_outage(&mut leader, 8000, 2), is_marked);
+    }
+}
+
+/// L23: a new leader stamps its barrier before it knows the clocks, so the time can still jump by the outage.
+#[test]
+fn marks_continue_until_the_time_is_confirmed() {
+    for (plants, is_marked) in
+        [(PlantedBugs::NONE, true), (PlantedBug::OutageEndsBeforeTimeJumps.into(), false)]
+    {
+        let mut leader = upgraded_leader(3, crate::wire::info::Version::FIFTH);
+        leader.ctx.config.plants = plants;
+        leader.set_wall_clock(NOON);
+        leader.pipeline.push_barrier(&mut leader.ctx);
+        drain(&mut leader);
+        commit_all(&mut leader);
+        deliver(&mut leader, MS, 1, info_message(|info| info.host = Some((NOON + 1, u64::MAX))));
+        assert_eq!(write_follows_outage(&mut leader, 1, 1), is_marked);
+        assert!(!write_follows_outage(&mut leader, 2, 2));
+    }
+}

@@ -276,7 +276,7 @@ fn longest_history_fits_recovery_status() {
     (0..99).for_each(|view| {
         replica.state.history_mut().add(StartedView { view: View(view), origin: log_position(0, 0), id: 1 })
     });
-    let status = replica.on_recovery_request(RecoveryRequest { nonce: 1, resume: None }, true);
+    let status = replica.on_recovery_request(RecoveryRequest { nonce: 1, resume: None, proof: 0 }, true);
     assert_eq!(status.identity.history.views.len(), VIEWS_MAX);
     assert_eq!(RecoveryStatus::parse(&status.encode()), Some(status));
 }

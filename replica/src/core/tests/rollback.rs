@@ -159,7 +159,7 @@ fn new_member_tells_only_a_replacement_that_it_cannot_vote() {
     use LogState::{Incomplete, Intact};
     for (storage_id, expected) in [(REPLACEMENT, Incomplete), (5, Intact)] {
         let mut replica = bootstrapping(ReplicaConfig { durable: true, waits_for_all: true, ..config(0, 3) });
-        let request = crate::wire::recovery::RecoveryRequest { nonce: 1, resume: None };
+        let request = crate::wire::recovery::RecoveryRequest { nonce: 1, resume: None, proof: 0 };
         complete_handshake(&mut replica, 0, 1);
         assert_eq!(replica.on_recovery_request(request, true).identity.log.state, Intact);
         let mut identity = replica.identity_of(id(2), incarnation_of(2), storage_id);

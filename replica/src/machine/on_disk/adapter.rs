@@ -17,8 +17,8 @@ use super::record::{self, Replay};
 use super::{Batch, DiskStateMachine, MachineError};
 use crate::machine::state_digest::StateDigest;
 use crate::machine::{
-    At, Factory, Halt, Image, LARGE_RESPONSE_BYTES_MAX, RESPONSE_BYTES_MAX, RequestKind, RestoreError,
-    StateMachine,
+    At, Changes, Factory, Halt, Image, Invalidations, LARGE_RESPONSE_BYTES_MAX, RESPONSE_BYTES_MAX,
+    RequestKind, RestoreError, StateMachine,
 };
 
 const CHECKPOINT: u64 = u64::from_le_bytes(*b"eDskChk1");
@@ -56,7 +56,9 @@ pub struct OnDisk {
     batch: Option<Vec<u8>>,
     /// Whether to commit after every op. Set when running outside a `Node`, where no driver calls `end_batch`.
     commits_each_op: bool,
-    timer_failure: Option<String>,
+    /// The last op for which the machine has handled an outage or a timer, and the error of such a call.
+    hooked_op: u64,
+    hook_failure: Option<String>,
 }
 
 impl OnDisk {
@@ -111,7 +113,8 @@ impl OnDisk {
             replay: Replay::default(),
             batch: None,
             commits_each_op: false,
-            timer_failure: None,
+            hooked_op: 0,
+            hook_failure: None,
         })
     }
 
@@ -179,7 +182,7 @@ impl OnDisk {
     }
 
     fn machine_mut(&mut self) -> Result<&mut dyn DiskStateMachine, MachineError> {
-        match &self.timer_failure {
+        match &self.hook_failure {
             Some(failure) => Err(failure.as_str().into()),
             None => Ok(&mut *self.opened.as_mut().ok_or(NOT_OPEN)?.0),
         }
@@ -246,6 +249,18 @@ impl OnDisk {
         }
         record::push_entry(self.batch.get_or_insert_default(), command, at, response);
         self.after_change()
+    }
+
+    /// Runs a call that precedes an op's command, unless the files contain that op already.
+    fn run_hook(&mut self, at: At, hook: impl FnOnce(&mut dyn DiskStateMachine) -> Result<(), MachineError>) {
+        // With `commits_each_op`, an earlier hook may have committed this op.
+        if at.op() > self.committed || at.op() == self.hooked_op {
+            self.hooked_op = at.op();
+            self.batch.get_or_insert_default();
+            let result = self.machine_mut().and_then(hook);
+            self.hook_failure =
+                result.and_then(|()| self.after_change()).err().map(|error| error.to_string());
+        }
     }
 
     fn after_change(&mut self) -> Result<(), MachineError> {
@@ -366,12 +381,23 @@ impl StateMachine for OnDisk {
     }
 
     fn on_timer(&mut self, at: At) {
-        if at.op() > self.committed {
-            self.batch.get_or_insert_default();
-            let fired = self.machine_mut().and_then(|machine| machine.on_timer(at));
-            self.timer_failure =
-                fired.and_then(|()| self.after_change()).err().map(|error| error.to_string());
-        }
+        self.run_hook(at, |machine| machine.on_timer(at));
+    }
+
+    fn on_outage(&mut self, duration_ms: u64, at: At) {
+        self.run_hook(at, |machine| machine.on_outage(duration_ms, at));
+    }
+
+    fn watch(&self, query: &[u8]) -> Result<Changes, MachineError> {
+        self.machine().ok_or(NOT_OPEN)?.watch(query)
+    }
+
+    fn invalidations(&self, command: &[u8], invalidations: &mut Invalidations) {
+        self.machine().into_iter().for_each(|machine| machine.invalidations(command, invalidations));
+    }
+
+    fn timer_invalidations(&self, at: At, invalidations: &mut Invalidations) {
+        self.machine().into_iter().for_each(|machine| machine.timer_invalidations(at, invalidations));
     }
 
     fn machine_id(&self) -> String {

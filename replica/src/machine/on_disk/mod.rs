@@ -23,7 +23,7 @@ pub use self::adapter::OnDisk;
 pub(crate) use self::directories::{Directories, Lifetime};
 pub(crate) use self::file_system::FileSystem;
 use crate::machine::state_digest::StateDigest;
-use crate::machine::{At, Image, RESPONSE_BYTES_MAX, RequestKind};
+use crate::machine::{At, Changes, Image, Invalidations, RESPONSE_BYTES_MAX, RequestKind};
 
 /// A checkpoint is taken after this many bytes of log and batch records, which bounds the work of a restart.
 pub(crate) const CHECKPOINT_BYTES: u64 = 8 << 20;
@@ -70,6 +70,21 @@ pub trait DiskStateMachine: Any + Send {
     fn try_read(&self, query: &[u8], response: &mut Vec<u8>) -> Result<(), MachineError> {
         self.read(query, response);
         Ok(())
+    }
+
+    /// Runs a watcher's query between batches; see [`StateMachine::watch`](crate::StateMachine::watch).
+    fn watch(&self, _query: &[u8]) -> Result<Changes, MachineError> {
+        Ok(Changes::Refused)
+    }
+
+    /// Lists the keys of the watchers that a command can affect, just before it is applied. The default wakes all watchers.
+    fn invalidations(&self, _command: &[u8], invalidations: &mut Invalidations) {
+        invalidations.everything();
+    }
+
+    /// See [`App::timer_invalidations`](crate::App::timer_invalidations).
+    fn timer_invalidations(&self, _at: At, invalidations: &mut Invalidations) {
+        invalidations.everything();
     }
 
     /// See [`DiskApp::state_digest`](crate::DiskApp::state_digest). By default, members compare only their responses.
@@ -139,6 +154,11 @@ pub trait DiskStateMachine: Any + Send {
 
     /// Handles the timers that are due, within the current batch; see [`App::on_timer`](crate::App::on_timer).
     fn on_timer(&mut self, _at: At) -> Result<(), MachineError> {
+        Ok(())
+    }
+
+    /// Handles an outage, within the current batch; see [`App::on_outage`](crate::App::on_outage).
+    fn on_outage(&mut self, _duration_ms: u64, _at: At) -> Result<(), MachineError> {
         Ok(())
     }
 }

@@ -8,6 +8,7 @@ use super::Admin;
 use crate::client::queue::Queue;
 use crate::client::{Call, Reason};
 use crate::machine::catch_app_panic;
+use crate::machine::read_time::with_read_time;
 use crate::node::driver::LocalState;
 use crate::node::runtime::Command;
 
@@ -35,7 +36,8 @@ impl Admin {
         let admin = self.clone();
         let call = self.read_state(move |state| {
             let mut response = Vec::new();
-            let Err(error) = state.machine.run_query(&query, None, &mut response) else {
+            let read = || state.machine.run_query(&query, None, &mut response);
+            let (Err(error), _) = with_read_time(state.time_ms, read) else {
                 return Ok(response);
             };
             admin.send(Command::ReadFailed(error.to_string()));

@@ -1,15 +1,19 @@
-//! Serves operators' requests for membership changes and recovery. Only members' hosts may make changes.
+//! Serves operators' requests for membership changes and recovery. Only members' hosts may make changes, with proof of the members' key (M19).
 
 use std::net::SocketAddr;
 
 use electrode::types::ReplicaId;
 
 use super::{Driver, DriverError};
+use crate::core::plant::PlantedBug;
 use crate::core::{ChangeProgress, WaitReason};
+use crate::wire::info::Version;
 use crate::wire::message::{ChangeReply, ChangeStatus, MemberList};
-use crate::wire::recovery::{Datagram, RecoveryRequest, Request, Response, Step};
+use crate::wire::recovery::{Datagram, Proven, RecoveryRequest, Request, Response, Step};
 
 const UNAUTHORIZED: &str = "membership changes must come from the host of a replica";
+const UNPROVEN: &str = "this change needs the members' key: run it as a user who can read the current key_file of cluster.toml, \
+     with release 0.3.0 or later";
 
 pub(super) enum AdminRequest {
     /// A request for the member list, with its nonce.
@@ -42,13 +46,13 @@ impl Driver {
     pub(super) fn serve_admin_requests(&mut self) -> Result<(), DriverError> {
         while let Some((from, admin_request)) = self.inbox.admin_requests.pop_front() {
             let is_authorized = self.is_member_host(from);
-            let (nonce, last_seen, step) = match admin_request {
+            let (nonce, last_seen, step, is_proven) = match admin_request {
                 AdminRequest::List(nonce) => {
                     self.send_member_list(from, nonce)?;
                     continue;
                 }
                 AdminRequest::Recovery(request) => {
-                    self.on_recovery_request(from, request, is_authorized)?;
+                    self.on_recovery_request(from, request, is_authorized && self.is_proven(request))?;
                     continue;
                 }
                 AdminRequest::Step(request @ Request { step: Step::Inspect, .. }) => {
@@ -57,9 +61,11 @@ impl Driver {
                 }
                 // `last_seen` is this replica's incarnation and commit number when the operator's client last
                 // queried it. The replica uses them to detect stale requests (M10).
-                AdminRequest::Step(Request { nonce, seen: last_seen, step }) => (nonce, last_seen, step),
+                AdminRequest::Step(request @ Request { nonce, seen: last_seen, step, .. }) => {
+                    (nonce, last_seen, step, self.is_proven(request))
+                }
             };
-            let is_outdated = is_authorized && self.replica.is_request_outdated(last_seen, step);
+            let is_outdated = is_authorized && is_proven && self.replica.is_request_outdated(last_seen, step);
             let is_addressed = match step {
                 Step::AcceptState { member, .. } => member == self.replica.config().me,
                 // A follower's view of the membership may be stale.
@@ -70,6 +76,13 @@ impl Driver {
                 // A retry of a completed move may come from the member's old host, which is no longer authorized.
                 Step::Move { member, to, .. } if self.has_moved(member, to) => Ok(ChangeProgress::Done),
                 _ if !is_authorized => Err(UNAUTHORIZED.to_owned()),
+                // The command that has made the upgrade did not need a proof, and has yet to learn that it is done.
+                Step::Upgrade { .. }
+                    if !is_proven && self.replica.protocol_version() == Version::LATEST.0 =>
+                {
+                    Ok(ChangeProgress::Done)
+                }
+                _ if !is_proven => Err(UNPROVEN.to_owned()),
                 _ if is_outdated => Ok(ChangeProgress::UnderWay(WaitReason::Commit)),
                 Step::Move { member, to, dry_run } => check_address(self.addresses.advertised(), member, to)
                     .map(|()| self.change_address(member, to, dry_run)),
@@ -127,6 +140,13 @@ impl Driver {
         MemberList { nonce, from, applied, voters, packed: &MemberList::pack(&self.addresses_for_clients()) }
             .encode(&mut response);
         Ok(self.endpoint.send_message(to, &response)?)
+    }
+
+    /// Returns whether a request has proof of the members' key, or needs none.
+    fn is_proven(&self, request: impl Proven) -> bool {
+        self.replica.protocol_version() < Version::FIFTH.0
+            || self.reloader.keys().is_none_or(|keys| keys.has_proof(request))
+            || self.bugs.has(PlantedBug::ClientKeyChangesGroup)
     }
 
     fn is_member_host(&self, from: SocketAddr) -> bool {

@@ -62,6 +62,10 @@ impl Reloader {
         self.keys.iter_mut().for_each(KeySource::request);
     }
 
+    pub(super) fn keys(&self) -> Option<&KeySource> {
+        self.keys.as_ref()
+    }
+
     pub(crate) fn key_ids(&self) -> Option<KeyIds> {
         self.keys.as_ref().map(|keys| keys.key_ids().clone())
     }

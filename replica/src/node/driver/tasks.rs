@@ -17,6 +17,8 @@ pub(crate) struct LocalState<'a> {
     pub machine: &'a dyn StateMachine,
     pub applied: u64,
     pub is_loaded: bool,
+    /// The time that a query can ask for.
+    pub time_ms: u64,
 }
 
 impl<'a> LocalState<'a> {

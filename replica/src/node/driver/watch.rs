@@ -30,6 +30,9 @@ pub struct Status {
     pub quorum: bool,
     /// The op number of the last applied command.
     pub applied: u64,
+    /// Identifies the history that this member follows, or is 0 until it knows that. It changes when the group is recovered, restored
+    /// or created again. Op numbers and cursors of another history mean nothing in this one.
+    pub history: u64,
     /// The group's [protocol version](crate::Membership::upgrade).
     pub protocol_version: u8,
     /// Whether no quorum of voters has room on its volumes for a large write. If a write fails with
@@ -69,7 +72,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Waits until the role, view, leader, quorum contact, protocol version, `volumes_full` or `not_upgraded` changes. It always
+    /// Waits until the role, view, leader, quorum contact, history, protocol version, `volumes_full` or `not_upgraded` changes. It always
     /// delivers the latest status, but may skip intermediate ones. Returns `None` once the node has stopped.
     ///
     /// # Cancel safety
@@ -100,13 +103,13 @@ pub(crate) struct StatusPublisher {
     sender: Weak<watch::Sender<Status>>,
     applied: Arc<AtomicU64>,
     /// The published fields, to compare without locking the channel.
-    published: ((u64, Role, bool, u8, bool), ReplicaSet),
+    published: ((u64, Role, bool, u8, bool, u64), ReplicaSet),
 }
 
 impl StatusPublisher {
     pub(crate) fn new(id: u8) -> (Self, Arc<watch::Sender<Status>>, Watch) {
-        let published @ (view, role, quorum, protocol_version, volumes_full) =
-            (0, Role::Forming, false, 1, false);
+        let published @ (view, role, quorum, protocol_version, volumes_full, history) =
+            (0, Role::Forming, false, 1, false, 0);
         let first = Status {
             id,
             role,
@@ -114,6 +117,7 @@ impl StatusPublisher {
             leader: None,
             quorum,
             applied: 0,
+            history,
             protocol_version,
             volumes_full,
             not_upgraded: Vec::new(),
@@ -140,14 +144,21 @@ impl StatusPublisher {
             replica.has_quorum(),
             replica.protocol_version(),
             replica.has_full_volumes(),
+            replica.history_id(),
         );
         let not_upgraded = replica.not_upgraded();
         if std::mem::replace(&mut self.published, (current, not_upgraded)) != (current, not_upgraded)
             && let Some(sender) = self.sender.upgrade()
         {
             sender.send_modify(|status| {
-                (status.view, status.role, status.quorum, status.protocol_version, status.volumes_full) =
-                    current;
+                (
+                    status.view,
+                    status.role,
+                    status.quorum,
+                    status.protocol_version,
+                    status.volumes_full,
+                    status.history,
+                ) = current;
                 status.not_upgraded = not_upgraded.iter().map(|member| member.0).collect();
                 status.leader = replica.is_normal().then(|| replica.leader().0);
             });

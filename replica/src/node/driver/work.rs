@@ -102,8 +102,12 @@ impl Work {
             if tasks.is_empty() {
                 return job.run(&mut may_continue);
             }
-            let state =
-                LocalState { machine: job.service.machine(), applied: job.applied.0, is_loaded: *is_loaded };
+            let state = LocalState {
+                machine: job.service.machine(),
+                applied: job.applied.0,
+                is_loaded: *is_loaded,
+                time_ms: job.read_time_ms(),
+            };
             tasks.retain_mut(|(task, call)| {
                 job.call.set(*call);
                 task(state).is_pending()

@@ -3,11 +3,13 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use serde::Serialize;
+
 use super::Sample;
 use crate::core::status::RoleName as Role;
 
 /// The result of [`Probes::status`](crate::Probes::status). All fields describe the same moment, as this member sees it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 #[doc(alias = "RaftMetrics")]
 pub struct DetailedStatus {
@@ -37,7 +39,7 @@ pub struct DetailedStatus {
 }
 
 /// One member in a [`DetailedStatus`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct MemberStatus {
     /// The address that the member advertises.
@@ -52,7 +54,8 @@ pub struct MemberStatus {
 }
 
 /// A member's part in its group.
-#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+#[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum MemberRole {
     /// It votes, and can lead.
@@ -64,7 +67,7 @@ pub enum MemberRole {
 }
 
 /// A member's stored snapshot. For a state on disk, that holds only the client sessions, and marks a sync of the state.
-#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+#[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct SnapshotStatus {
     /// The last op that the snapshot includes.

@@ -113,6 +113,8 @@ pub struct Committed {
     pub value: u64,
     /// The cluster time of its batch.
     pub time_ms: u64,
+    /// Whether its batch follows an outage.
+    pub follows_outage: bool,
     pub client: u64,
     pub request: u64,
     /// The command, or one fragment of it.

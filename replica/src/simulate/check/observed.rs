@@ -68,10 +68,12 @@ impl ObservedReplica {
 
 /// Returns the ops of a batch. Their hashes include the cluster time, because applying an op depends on it.
 pub(super) fn batch_ops(payload: &[u8]) -> impl Iterator<Item = Committed> + '_ {
-    batch::open(payload).into_iter().flat_map(|(time_ms, entries)| {
+    let follows_outage = batch::follows_outage(payload);
+    batch::open(payload).into_iter().flat_map(move |(time_ms, entries)| {
         entries.map_while(Result::ok).map(move |entry| Committed {
-            value: hash(time_ms, &entry),
+            value: hash(time_ms, &entry) ^ u64::from(follows_outage),
             time_ms,
+            follows_outage,
             client: entry.client,
             request: entry.request,
             command: entry.command.to_vec(),

@@ -1,4 +1,4 @@
-//! Checks what clients learn from a copy of the group (C22), and about a recovery (C24).
+//! Checks what clients learn from a copy of the group (C22) and about a recovery (C24), and what their key allows (C34).
 
 use std::time::Duration;
 
@@ -6,14 +6,16 @@ use super::callers::RemoteClient;
 use super::site::{Site, Stray, id};
 use super::writes::FROM_COPY;
 use super::{Operator, SECOND_MS};
-use crate::client::membership::Membership;
+use crate::client::membership::{Membership, MembershipError, RecoveryError};
 use crate::client::queue::Mode;
 use crate::config::Durability;
 use crate::machine::RequestKind;
+use crate::simulate::coverage::Case;
 use crate::simulate::dns::Record;
 use crate::simulate::transport::SimSocket;
 use crate::simulate::world::World;
 use crate::simulate::{Checked, Violation};
+use crate::wire::info::Version;
 
 impl Operator {
     /// Neither a command nor a client may learn the address of an added member from copies of the initial voters.
@@ -40,6 +42,33 @@ impl Operator {
             })
         });
         leaked.map_or(Ok(()), |member| Err(Violation::new("C22", member, "a copy leads its clients here")))
+    }
+
+    /// A client on the leader's host, which has only the client key, can neither demote a voter nor recover the group.
+    pub(super) fn check_client_key(&mut self) -> Checked {
+        let needs_proof = |site: &Site, world: &World, leader| {
+            world.profile.has_keys()
+                && site.replica(world, leader).is_some_and(|it| it.protocol_version() >= Version::FIFTH.0)
+        };
+        let Some(leader) =
+            self.with(|site, world| site.leader(world).filter(|it| needs_proof(site, world, *it)))
+        else {
+            return Ok(());
+        };
+        let (socket, group) = self.open_socket(leader);
+        let mut client = Membership::with_socket(socket, group).timeout(Duration::from_millis(SECOND_MS));
+        let client_key =
+            self.with(|_, world| world.keys.key_file().for_clients().keys().sends_with().clone());
+        client.member_key = Box::new(move || Some(client_key.clone()));
+        let (demotion, recovery) = (client.demote(leader), client.recover(true));
+        let is_refused =
+            matches!(&demotion, Err(MembershipError::Refused(text)) if text.contains("members' key"));
+        if is_refused && matches!(recovery, Err(RecoveryError::Unauthorized)) {
+            self.count(Case::UnprovenChange);
+        } else if demotion.is_ok() {
+            return Err(Violation::new("C34", leader, "the client key has demoted a voter"));
+        }
+        self.run(0)
     }
 
     /// With `disk`, the remote client has not synced yet. If it has written in the first timeline, and now writes

@@ -96,7 +96,8 @@ impl Operator {
             0 => self.run_maintenance(),
             1..5 if durability == Durability::Process => self.run_outages(),
             _ => self.run_incidents(),
-        }
+        }?;
+        self.check_client_key()
     }
 
     fn run_incidents(&mut self) -> Checked {

@@ -11,7 +11,8 @@
 //! | `outcomes` | what the results of calls promise (C24) |
 //! | `steering` | snapshots that the applications request |
 //! | `callers`, `typed_calls` | the applications on the hosts, and a remote client |
-//! | `clients` | what clients learn from copies (C22), and about a recovery (C24) |
+//! | `watchers` | the watchers of those applications (C33) |
+//! | `clients` | what clients learn from copies (C22) and about a recovery (C24), and what their key allows (C34) |
 //! | `long_lived` | a client that outlives hosts, addresses and its cluster (C29) |
 //! | `status_checks` | what clients, commands and applications conclude from the members' status (C32) |
 //! | `site` | which host holds each member's seat, and the checks after every step (C11, C22) |
@@ -56,6 +57,7 @@ mod status_checks;
 mod steering;
 mod typed_calls;
 mod upgrades;
+mod watchers;
 mod writes;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -156,6 +158,10 @@ pub(super) fn machines_on(host: &Machine, profile: &FaultProfile) -> Factory<Box
     }
 }
 
+fn has_watchers(seed: u64) -> bool {
+    seed % 7 >= 5
+}
+
 fn draw_profile(seed: u64, rng: &mut Rng, setting: &Setting) -> FaultProfile {
     let tests_applications = seed % 4 < 2;
     let far_apart = LinkModel {
@@ -182,6 +188,7 @@ fn draw_profile(seed: u64, rng: &mut Rng, setting: &Setting) -> FaultProfile {
         udp_only: rng.u8(..6) > 0,
         has_names: rng.bool(),
         has_operator: true,
+        follower_reads: has_watchers(seed) && seed.is_multiple_of(2),
         tests_applications,
         // The checks read the state between steps, so no job may outlast one.
         job_ns_max: tests_applications.then_some(0),

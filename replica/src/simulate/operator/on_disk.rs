@@ -15,7 +15,7 @@ use crate::machine::on_disk::{
     Batch, Directories, DiskStateMachine, FileSystem, Lifetime, MachineError, OnDisk,
 };
 use crate::machine::state_digest::StateDigest;
-use crate::machine::{At, Factory, Image, RequestKind, StateMachine};
+use crate::machine::{At, Changes, Factory, Image, RequestKind, StateMachine};
 use crate::storage::files::{FileId, FileWriter, Files, SimFiles};
 
 pub(super) const APPLICATION: &str = "writes";
@@ -168,6 +168,10 @@ impl DiskStateMachine for Journal {
 
     fn try_read(&self, query: &[u8], response: &mut Vec<u8>) -> Result<(), MachineError> {
         self.state.run_query(query, None, response)
+    }
+
+    fn watch(&self, query: &[u8]) -> Result<Changes, MachineError> {
+        self.state.watch(query)
     }
 
     fn state_digest(&self) -> Result<Option<StateDigest>, MachineError> {

@@ -48,7 +48,11 @@ impl Operator {
 
     fn connect(&self, member: usize, timeout_ms: u64) -> Membership {
         let (socket, group) = self.open_socket(member);
-        Membership::with_socket(socket, group).timeout(Duration::from_millis(timeout_ms))
+        let (mut membership, shared) = (Membership::with_socket(socket, group), self.shared.clone());
+        membership.member_key = Box::new(move || {
+            Some(crate::simulate::world::lock(&shared).keys.key_file().keys().sends_with().clone())
+        });
+        membership.timeout(Duration::from_millis(timeout_ms))
     }
 
     /// Runs a command on the leader's host, or on any other. Returns whether it has succeeded.

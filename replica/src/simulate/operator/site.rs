@@ -12,6 +12,7 @@ use super::oracle::{Oracle, check_retained};
 use super::outcomes::Outcomes;
 use super::steering::SnapshotRequests;
 use super::typed_calls::TypedCaller;
+use super::watchers::Watchers;
 use super::writes::{FROM_COPY, NEW_FEATURE, Write, Writes};
 use super::{conflicts, disks, space};
 use crate::config::group::Group;
@@ -112,6 +113,7 @@ pub(crate) struct Site {
     /// The application of each host, and the start that it belongs to.
     callers: BTreeMap<usize, (u32, Caller)>,
     typed_callers: BTreeMap<usize, TypedCaller>,
+    watchers: BTreeMap<usize, Watchers>,
     snapshot_requests: SnapshotRequests,
     pub client: RemoteClient,
     pub oracle: Oracle,
@@ -160,6 +162,7 @@ impl Site {
             free_addresses: Vec::new(),
             callers: BTreeMap::new(),
             typed_callers: BTreeMap::new(),
+            watchers: BTreeMap::new(),
             snapshot_requests: SnapshotRequests::default(),
             client: RemoteClient::new(client_host, SimSocket::bind(shared, client_host, 0), group),
             oracle: Oracle::default(),
@@ -462,6 +465,22 @@ impl Site {
         world.wake(seat.host, world.now);
     }
 
+    fn run_watchers(&mut self, world: &mut World, host: usize) -> Checked {
+        let (now, machine, is_remote) = (world.now, &world.nodes[host], host == self.client.host);
+        let admin = machine.admin.as_ref().filter(|_| machine.replica().is_some());
+        let queue = if is_remote { Some(&self.client.caller.queue) } else { admin.map(|admin| &admin.queue) };
+        let Some(queue) = queue.cloned() else { return Ok(()) };
+        let watchers = self.watchers.entry(host).or_insert_with(|| Watchers::new(&queue, now));
+        if !watchers.belong_to(&queue) {
+            *watchers = Watchers::new(&queue, now);
+        }
+        watchers.poll(world, &self.oracle, host, is_remote)?;
+        if !is_remote && queue.has_requests() {
+            world.wake(host, now);
+        }
+        Ok(())
+    }
+
     /// Does the work of the threads beside a node's event loop, which go on while that is blocked.
     fn run_other_threads(&mut self, world: &mut World, host: usize) -> Checked {
         let (now, machine) = (world.now, &mut world.nodes[host]);
@@ -524,6 +543,10 @@ impl Watcher for Site {
         for host in 0..world.nodes.len() {
             if world.profile.tests_applications {
                 let checked = self.run_other_threads(world, host);
+                world.report(checked);
+            }
+            if super::has_watchers(world.seed) {
+                let checked = self.run_watchers(world, host);
                 world.report(checked);
             }
             let checked = self.snapshot_requests.poll(world, host);

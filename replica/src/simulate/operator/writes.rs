@@ -8,7 +8,9 @@ use crate::app::api::{Api, Encoding};
 use crate::client::session::RequestError;
 use crate::machine::on_disk::{MachineError, OnDisk};
 use crate::machine::state_digest::StateDigest;
-use crate::machine::{At, Factory, Halt, Image, RequestKind, RestoreError, StateMachine, Stats};
+use crate::machine::{
+    At, CacheKey, Changes, Factory, Halt, Image, RequestKind, RestoreError, StateMachine, Stats,
+};
 use crate::simulate::machine::{Defect, Replica};
 use crate::simulate::workload::{Context, Response, Workload};
 use crate::simulate::{Checked, Committed, Violation};
@@ -28,6 +30,9 @@ pub(crate) const NEW_FEATURE: Write = 1 << 61;
 pub(crate) const ADD_DATA: &[u8] = b"add the data";
 pub(crate) const DELETE_DATA: &[u8] = b"delete the data";
 pub(crate) const TOUCH_DATA: &[u8] = b"touch the data";
+
+/// The response to a watcher's query, which is the number of writes that it has: that number, the write before it, and the next ones.
+pub(crate) type Watched = (usize, Option<Write>, Vec<Write>);
 
 const TAINTED: u32 = 1 << 31;
 
@@ -168,6 +173,23 @@ impl StateMachine for Writes {
         }
         self.read(query, response);
         Ok(())
+    }
+
+    /// Some responses need fragments, which a follower cannot send.
+    fn watch(&self, query: &[u8]) -> Result<Changes, MachineError> {
+        if self.has(Defect::FailingReads) {
+            return Err("the disk is broken".into());
+        }
+        let seen: usize = serde_json::from_slice(query)?;
+        let new = Vec::from_iter(self.applied.iter().skip(seen).take(16).copied());
+        if new.is_empty() {
+            return Ok(Changes::Pending(CacheKey::new(b"writes")));
+        }
+        let next = serde_json::to_vec(&(seen + new.len()))?;
+        let watched: Watched = (seen, self.applied[..seen].last().copied(), new);
+        let mut response = serde_json::to_vec(&watched)?;
+        response.resize(response.len() + if seen % 23 == 22 { 3000 } else { 0 }, b' ');
+        Ok(Changes::Ready { response, next })
     }
 
     fn state_digest(&self) -> Option<StateDigest> {

@@ -12,8 +12,10 @@ use std::sync::Arc;
 use electrode::types::OpNumber;
 
 use super::catch;
+use super::watchers::Watchers;
 use crate::core::large::Partial;
 use crate::core::service::Service;
+use crate::machine::read_time::with_read_time;
 use crate::machine::{Factory, RequestKind, StateMachine};
 use crate::simulate::Committed;
 use crate::simulate::workload::{CLIENT_SESSIONS_MAX, Response};
@@ -70,10 +72,11 @@ pub(super) struct Replay<'a, M> {
     /// The unmatched open reads, with the op at which each became open and the replay's response there.
     open_reads: BTreeMap<usize, (u64, Vec<u8>)>,
     last_commands: VecDeque<(u64, Vec<u8>)>,
+    watchers: Watchers<'a, M>,
 }
 
 impl<'a, M: StateMachine> Replay<'a, M> {
-    pub(super) fn new(subject: &'a Subject<M>, calls: &'a [Call]) -> Self {
+    pub(super) fn new(subject: &'a Subject<M>, calls: &'a [Call], watchers: &'a [(u64, Vec<u8>)]) -> Self {
         let mut waiting = Vec::from_iter(0..calls.len());
         waiting.sort_by_key(|index| calls[*index].predecessors);
         Self {
@@ -91,6 +94,7 @@ impl<'a, M: StateMachine> Replay<'a, M> {
             waiting: waiting.into(),
             open_reads: BTreeMap::new(),
             last_commands: VecDeque::new(),
+            watchers: Watchers::new(subject, watchers),
         }
     }
 
@@ -112,7 +116,7 @@ impl<'a, M: StateMachine> Replay<'a, M> {
     }
 
     fn apply(&mut self, committed: &Committed) -> Result<(), String> {
-        let Committed { time_ms, client, request, ref command, part, parts, .. } = *committed;
+        let Committed { time_ms, follows_outage, client, request, ref command, part, parts, .. } = *committed;
         let entry = BatchEntry { part, parts, ..BatchEntry::whole(client, request, command) };
         self.op += 1;
         let op = self.op;
@@ -122,6 +126,7 @@ impl<'a, M: StateMachine> Replay<'a, M> {
             }
             self.last_commands.push_back((op, command.to_vec()));
         }
+        self.service.follows_outage = follows_outage;
         let result = self.service.execute(OpNumber(op), time_ms, entry);
         let result = result.map_err(|halt| format!("at op {op}, the state machine halted: {halt}"))?;
         let (Some(expected), Some(&index)) =
@@ -141,6 +146,7 @@ impl<'a, M: StateMachine> Replay<'a, M> {
     fn check_state(&mut self) -> Result<(), String> {
         catch(|| (self.subject.invariant)(self.service.machine()))
             .map_err(|panic| format!("after op {}, the invariant {panic}", self.op))?;
+        self.watchers.check(&mut self.service, self.op)?;
         for index in Vec::from_iter(self.open_reads.keys().copied()) {
             self.match_read(index);
         }
@@ -170,9 +176,9 @@ impl<'a, M: StateMachine> Replay<'a, M> {
             );
             result
         };
-        let expected = read(0);
+        let (expected, has_used_time) = with_read_time(self.service.clock_ms(), || read(0));
         // Accept any response that depends on the time, because it is unknown when the member ran the query.
-        let depends_on_time = || read(LATER_MS) != expected && read(0) == expected;
+        let depends_on_time = || has_used_time || read(LATER_MS) != expected && read(0) == expected;
         if expected == response.result || depends_on_time() {
             self.open_reads.remove(&index);
             self.unmatched.remove(&index);
@@ -190,6 +196,7 @@ impl<'a, M: StateMachine> Replay<'a, M> {
             .map_err(|error| format!("{snapshot} cannot be encoded: {error}"))?;
         let (restored, _) = Service::restore_into(self.subject.factory.make(), &bytes, CLIENT_SESSIONS_MAX)
             .map_err(|error| format!("{snapshot} cannot be restored: {error}"))?;
+        self.watchers.compare(self.service.machine(), restored.machine(), &snapshot)?;
         catch(|| (self.subject.invariant)(restored.machine()))
             .map_err(|panic| format!("after restoring {snapshot}, the invariant {panic}"))
     }
@@ -269,6 +276,7 @@ mod tests {
         let log = [1, 1, 2].map(|client| Committed {
             value: 0,
             time_ms: 0,
+            follows_outage: false,
             client,
             request: 1,
             command: vec![0],
@@ -280,7 +288,7 @@ mod tests {
             invariant: Arc::new(|_| {}),
             format: |_| String::new(),
         };
-        let mut replay = Replay::new(&subject, calls);
+        let mut replay = Replay::new(&subject, calls, &[]);
         replay.run(&log).and_then(|()| replay.require_matched(calls.len())).is_ok()
     }
 
