@@ -87,6 +87,8 @@ SELF_CONTAINED = (
     "stalls",
     "synced-peers",
     "adapters-raft",
+    "peers-",
+    "embedded-",
 )
 
 

@@ -271,6 +271,9 @@ mod releases {
             fixture.start(&[]);
             fixture.await_converged();
             let (members, mut counter) = (fixture.replicas.len(), 12);
+            let client = electrode_replica::RawClient::connect(&fixture.config).unwrap();
+            let watch = || client.watch_changes(b"counter".into()).wait();
+            assert_eq!(watch(), Err(electrode_replica::Reason::WatchUnsupported));
             for (program, id) in
                 [&new, &old].into_iter().flat_map(|program| (0..members).map(move |id| (program, id)))
             {
@@ -284,6 +287,9 @@ mod releases {
                         Redis::connect(fixture.resp(member)).call(&["INCR", "counter"]),
                         format!(":{counter}")
                     );
+                }
+                if (program, id) == (&new, members - 1) {
+                    assert_eq!(watch(), Err(electrode_replica::Reason::Refused), "the store has no watches");
                 }
             }
             let mut status = Program::new(&new);

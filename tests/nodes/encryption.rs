@@ -128,7 +128,7 @@ fn client_key_cannot_change_the_group() {
                 "{error:?}"
             );
         }
-        assert!(matches!(client.recover(true), Err(RecoveryError::Unauthorized)));
+        assert!(matches!(client.recover(true), Err(RecoveryError::Unauthorized | RecoveryError::NoKey(_))));
         assert!(client.list().unwrap().iter().all(|member| member.votes));
         assert!(Client::<Visits>::connect(&of_client).unwrap().write("home".into()).wait().is_ok());
         BackupSource::group(&of_client).unwrap().save(dir.path().join("backup")).unwrap();

@@ -166,7 +166,7 @@ fn a_faulty_watch_fails() {
     fails_with(counters::<STALE_CACHE>(), &["the watcher of", "is not woken"]);
     fails_with(counters::<STUCK_CURSOR>(), &["never catches up"]);
     fails_with(counters::<UNSAVED_FIELD>(), &["another result after restoring the snapshot"]);
-    fails_with(Simulation::<Bank<CORRECT>>::new(|_| Request::Watch(0)), &["only watches"]);
+    fails_with(Simulation::<Counters<CORRECT>>::new(|_| Request::Watch((0, 0))), &["only watches"]);
     let unwatched =
         Simulation::<Rejector>::new(|rng| if rng.bool() { Request::Watch(()) } else { Request::Read(()) });
     fails_with(unwatched.duration(Duration::from_millis(100)), &["is refused"]);

@@ -630,6 +630,24 @@ mod tests {
         }
     }
 
+    /// The other cluster may have fewer members, and so none with the index of the watchers' member.
+    #[test]
+    fn watchers_leave_their_member_with_the_cluster() {
+        let (mut calls, now) =
+            (Calls::new(Group::new(&crate::config::Group::loopback(3).unwrap()), 2, 2), Instant::now());
+        let mut consumer = Consumer::new(2).unwrap();
+        consumer.queue.busy_poll.set_slice(Duration::ZERO);
+        let mut watcher = crate::Watcher::raw(&consumer.queue, vec![1]);
+        for member in [2, 0] {
+            let next = std::pin::pin!(watcher.next());
+            assert!(next.poll(&mut Context::from_waker(Waker::noop())).is_pending());
+            consumer.take().0.for_each(|request| calls.submit(request, now));
+            calls.on_time(now);
+            assert_eq!(Vec::from_iter(calls.take_outgoing().unwrap().iter().map(|(to, _)| to)), [member]);
+            calls.leave_cluster();
+        }
+    }
+
     /// A ticket's next write may run in another slot while its previous slot is reused.
     #[test]
     fn reused_ticket_receives_response() {

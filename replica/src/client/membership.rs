@@ -21,7 +21,7 @@ use super::socket::{Socket, SocketSet, open_socket};
 use super::status_client::{StatusClient, leader};
 use super::status_report::node_statuses;
 use crate::ambient;
-use crate::config::key_file::KeyFile;
+use crate::config::key_file::{KeyFile, KeyFileError};
 pub use crate::core::identity::{Recovery, RecoveryError};
 use crate::wire::address::MemberAddresses;
 use crate::wire::info::Version;
@@ -115,7 +115,7 @@ pub struct Membership {
     dry_run: bool,
     on_progress: Box<dyn FnMut(&str) + Send>,
     /// Returns the members' current key, which a rotation may change during a long command.
-    pub(crate) member_key: Box<dyn Fn() -> Option<Key> + Send>,
+    pub(crate) member_key: Box<dyn Fn() -> Result<Option<Key>, KeyFileError> + Send>,
     /// Whether a member has reported a protocol version at which requests carry proofs. Release 0.2.0 would drop them.
     needs_proof: bool,
 }
@@ -138,10 +138,9 @@ impl Membership {
     pub fn connect(config: &crate::config::Group) -> io::Result<Self> {
         let group = Group::with_key_of(config).map_err(io::Error::other)?;
         let socket = Arc::new(SocketSet::new(open_socket(&group)?));
-        // Without the key, the members refuse a change, and say why.
         let path = config.key_file.as_deref().map(std::path::absolute).transpose()?;
-        let member_key =
-            Box::new(move || Some(KeyFile::load(path.as_ref()?).ok()?.keys().sends_with().clone()));
+        let load = |path: &_| KeyFile::load(path).map(|file| file.keys().sends_with().clone());
+        let member_key = Box::new(move || path.as_deref().map(load).transpose());
         Ok(Self {
             listeners: Candidates::of(config).map(Box::new),
             member_key,
@@ -158,7 +157,7 @@ impl Membership {
             timeout: Self::TIMEOUT,
             dry_run: false,
             on_progress: Box::new(|_| ()),
-            member_key: Box::new(|| None),
+            member_key: Box::new(|| Ok(None)),
             needs_proof: false,
         }
     }
@@ -395,8 +394,15 @@ impl Membership {
         let (nonce, mut reported_at) = (probe.nonce, ambient::now());
         while ambient::elapsed(start) < timeout {
             let (mut status, mut leader) = (None, None);
+            let key = match self.proof_key() {
+                // The group may have reached the version that needs the key through this very request.
+                Err(_) if matches!(step, Step::Upgrade { .. }) => None,
+                key => key.map_err(|error| {
+                    MembershipError::Refused(format!("this change needs the members' key: {error}"))
+                })?,
+            };
             // Only the leader acts on the request. The other members supply its address.
-            self.poll_members(&mut probe, Some(step), |packet, from| match packet {
+            self.poll_members(&mut probe, Some((step, key.as_ref())), |packet, from| match packet {
                 // The reply to a membership change; `status` is its status.
                 Packet::ChangeReply(reply)
                     if reply.nonce == nonce && reply.status != ChangeStatus::NotLeader =>
@@ -444,22 +450,21 @@ impl Membership {
         Err(waiting_for.map_or(MembershipError::NoLeader, make_error))
     }
 
-    fn proof_key(&self) -> Option<Key> {
-        self.needs_proof.then(&self.member_key)?
+    fn proof_key(&self) -> Result<Option<Key>, KeyFileError> {
+        if self.needs_proof { (self.member_key)() } else { Ok(None) }
     }
 
     /// Sends every member a probe and the change, if any, then handles responses for one [`POLL_INTERVAL`].
     fn poll_members(
         &mut self,
         probe: &mut MemberProbe,
-        step: Option<Step>,
+        step: Option<(Step, Option<&Key>)>,
         mut on_packet: impl FnMut(Packet<'_>, SocketAddr),
     ) -> io::Result<()> {
         let (mut packet, mut buffer) = (Vec::new(), [0; 2048]);
-        let key = step.and_then(|_| self.proof_key());
         for member in self.group.active().iter() {
             let change =
-                step.and_then(|step| Some(probe.request(member, step)?.proven_with(key.as_ref()).encode()));
+                step.and_then(|(step, key)| Some(probe.request(member, step)?.proven_with(key).encode()));
             for payload in change.into_iter().chain([probe.inspect_request().encode(), probe.list_request()])
             {
                 self.group.encode_payload(&payload, &mut packet);

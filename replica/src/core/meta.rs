@@ -190,10 +190,10 @@ impl ReplicaMeta {
         }
     }
 
-    /// Returns a number that changes when the group is recovered, restored or created again. It is 0 without a cluster ID.
+    /// Returns a number that changes when the group is recovered, restored or created again. It is 0 before the first cluster ID or recovery.
     pub(crate) fn history_id(&self) -> u64 {
         let id = crate::digest::HashChain::seeded(self.cluster_id).word(self.timeline.id).value();
-        if self.cluster_id == 0 { 0 } else { id | 1 }
+        if self.cluster_id == 0 && self.timeline.is_first() { 0 } else { id | 1 }
     }
 
     /// Switches to the timeline of a recovery, and drops the membership changes that the recovery discarded.

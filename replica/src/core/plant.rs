@@ -179,7 +179,7 @@ plants! {
     Q6, SyncingMemberIsSilent, "D33", "with --operator: a member that waits for its disk does not say so";
     Y1, LostBatchIsSkipped, "L22", "with --operator: a member continues a channel although its client has missed a batch of events";
     Y2, WatcherMissesRecovery, "L22", "with --operator: a member tells its watchers nothing about its history";
-    Y3, OutageEndsBeforeTimeJumps, "L23", "unit test only: a new leader marks only its first batch, although its time is not confirmed";
+    Y3, TimeJumpIsNoOutage, "L23", "unit test only: a leader does not mark the batch at which its time has jumped forward";
     Y4, ClientKeyChangesGroup, "M19", "with --operator: a member accepts a change of the group without proof of the members' key";
     S8, RecoveryProvesStart, "D6", "scenario only: a replacement's request for recovery ends a new group's wait for its voters";
 }
@@ -265,7 +265,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 139);
+        assert_eq!(PlantedBug::ALL.len(), 144);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

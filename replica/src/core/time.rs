@@ -82,7 +82,7 @@ impl ClusterTime {
         (lead_ms > SKEW_WARNING_MS && ctx.wall_clock_ms >= MIN_VALID_MS).then_some(lead_ms / 1000)
     }
 
-    pub(crate) fn is_confirmed(&self) -> bool {
+    fn is_confirmed(&self) -> bool {
         self.leading.as_ref().is_some_and(|time| time.is_confirmed)
     }
 

@@ -32,7 +32,8 @@ impl Calls {
     }
 
     pub(super) fn end_sessions(&mut self) {
-        self.target = 0;
+        // Each watcher registers again, and so learns of the other cluster.
+        (self.target, self.watches) = (0, None);
         for index in 0..self.slots.len() {
             self.finish(index, Err(WriteError::Unknown(Reason::OtherCluster)));
             self.slots[index].session = Session::new(self.target).with_discovery();

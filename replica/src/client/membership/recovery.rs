@@ -1,7 +1,5 @@
 //! Disaster recovery: exchanges the messages of a [`Coordinator`] with the members.
 
-use std::io;
-
 use electrode::types::{ReplicaId, ReplicaSet};
 
 use super::{Membership, POLL_INTERVAL, RESPONSE_TIMEOUT};
@@ -65,9 +63,9 @@ impl Membership {
     }
 
     /// Sends one request to each member and collects responses for one poll interval.
-    fn exchange(&self, coordinator: &mut Coordinator) -> io::Result<()> {
+    fn exchange(&self, coordinator: &mut Coordinator) -> Result<(), RecoveryError> {
         let (mut packet, mut buffer) = (Vec::new(), [0; 2048]);
-        let key = self.proof_key();
+        let key = self.proof_key().map_err(|error| RecoveryError::NoKey(error.to_string()))?;
         for (member, address) in (0..).map(ReplicaId).zip(self.group.members()) {
             let request =
                 RecoveryRequest::parse(&coordinator.request(member)).expect("the coordinator has encoded it");

@@ -163,6 +163,8 @@ pub(crate) struct Job<M> {
     pub(super) datagram_bytes: usize,
     /// Whether reads run before writes. It alternates between jobs, so that neither starves.
     reads_first: bool,
+    /// Whether woken watchers had the last turn. They alternate with reads in the same way.
+    is_watchers_turn: bool,
     /// The output buffer for one read. It is separate from `results`, because a state machine may expect an empty buffer.
     scratch: Vec<u8>,
 }
@@ -187,6 +189,7 @@ impl<M: StateMachine> Job<M> {
             keeps_responses: false,
             datagram_bytes: 0,
             reads_first: false,
+            is_watchers_turn: false,
             scratch: Vec::new(),
         }
     }
@@ -251,19 +254,17 @@ impl<M: StateMachine> Job<M> {
 
     fn read(&mut self, may_continue: &mut impl FnMut() -> bool) {
         let time_ms = self.read_time_ms();
-        let Self { service, reads, results, scratch, watches, .. } = self;
+        let Self { service, reads, results, scratch, watches, is_watchers_turn, .. } = self;
         self.call.set(MachineCall::Read);
         let state =
             Applied { machine: service.machine(), op: self.applied, datagram_bytes: self.datagram_bytes };
         let (mut wasted_bytes, mut long_bytes) = (0, 0);
-        // Reads and woken watchers take turns, so that neither starves.
-        let mut is_watchers_turn = !self.reads_first;
         while (!reads.is_empty() || watches.has_woken())
             && results.bytes.len() + long_bytes < RESULT_BYTES_MAX
             && may_continue()
         {
-            is_watchers_turn = !is_watchers_turn && watches.has_woken();
-            let read = reads.pop_front_if(|_| !is_watchers_turn);
+            *is_watchers_turn = !*is_watchers_turn && watches.has_woken();
+            let read = reads.pop_front_if(|_| !*is_watchers_turn);
             let Some(read) = read else {
                 long_bytes +=
                     results.add_poll(watches.serve_woken(&state, may_continue), state.datagram_bytes);

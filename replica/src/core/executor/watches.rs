@@ -175,8 +175,7 @@ impl Watches {
     ) -> Option<Answer> {
         let Caller { client, request, .. } = poll.caller;
         let (header, edits) = watch::parse::<Poll, Edit<'_>>(&poll.query)?;
-        // Without its cluster ID, this member could not tell the client which history it serves.
-        if self.history == 0 || self.channels.get(&client).is_some_and(|channel| request < channel.request) {
+        if self.channels.get(&client).is_some_and(|channel| request < channel.request) {
             return None;
         }
         let Some(mut channel) = self.take_channel(poll.caller, header) else {

@@ -57,9 +57,9 @@ pub enum RecoveryError {
         "the logs of all responding replicas are empty: check their volumes, and that cluster.toml lists every member"
     )]
     AllEmpty,
-    /// The caller is not on a member's host.
+    /// The caller is not on a member's host, or has a key that the members do not accept.
     #[error(
-        "a group can be recovered only from the host of one of its members, by a user who can read the current key_file of cluster.toml if it names one"
+        "a group can be recovered only from the host of one of its members, and in a group with keys only with their current key file"
     )]
     Unauthorized,
     /// The group keeps no log.
@@ -86,6 +86,9 @@ pub enum RecoveryError {
     /// The socket failed.
     #[error("socket: {0}")]
     Io(#[from] io::Error),
+    /// The members' key file cannot be loaded, for this reason.
+    #[error("a recovery needs the members' key: {0}")]
+    NoKey(String),
 }
 
 /// The state of one recovery. The caller keeps exchanging requests and responses with all members, before and

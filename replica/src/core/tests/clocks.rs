@@ -203,9 +203,9 @@ fn writes_wait_for_a_third_clock_if_two_disagree_after_a_restart() {
 }
 
 /// Commits a write, and returns whether its batch follows an outage.
-fn write_follows_outage(leader: &mut Replica, now_ms: u64, client: u64) -> bool {
-    leader.set_wall_clock(NOON + now_ms);
-    submit(leader, now_ms * MS, client, 1, &set("v"));
+fn write_follows_outage(leader: &mut Replica, now_ms: u64, wall_ms: u64) -> bool {
+    leader.set_wall_clock(NOON + wall_ms);
+    submit(leader, now_ms * MS, now_ms, 1, &set("v"));
     drain(leader);
     let last = leader.log().get(leader.log().last_op()).unwrap().payload.clone();
     commit_to(leader, now_ms * MS, leader.log().last_op());
@@ -243,29 +243,23 @@ fn batch_is_marked_after_the_leader_has_lacked_a_quorum() {
             if ms == 2000 {
                 let host = Some((NOON + ms, u64::MAX));
                 deliver(&mut leader, ms * MS, 1, info_message(|info| info.host = host));
-                assert!(write_follows_outage(&mut leader, ms, 1));
+                assert!(write_follows_outage(&mut leader, ms, ms));
             }
             leader.on_tick(ms * MS);
             drain(&mut leader);
         }
-        assert_eq!(write_follows_outage(&mut leader, 8000, 2), is_marked);
+        assert_eq!(write_follows_outage(&mut leader, 8000, 8000), is_marked);
     }
 }
 
-/// L23: a new leader stamps its barrier before it knows the clocks, so the time can still jump by the outage.
+/// L23: the host is suspended for a minute, which its monotonic clock does not show.
 #[test]
-fn marks_continue_until_the_time_is_confirmed() {
-    for (plants, is_marked) in
-        [(PlantedBugs::NONE, true), (PlantedBug::OutageEndsBeforeTimeJumps.into(), false)]
-    {
-        let mut leader = upgraded_leader(3, crate::wire::info::Version::FIFTH);
+fn batch_is_marked_after_a_jump_of_the_time() {
+    for (plants, is_marked) in [(PlantedBugs::NONE, true), (PlantedBug::TimeJumpIsNoOutage.into(), false)] {
+        let mut leader = upgraded_leader(1, crate::wire::info::Version::FIFTH);
         leader.ctx.config.plants = plants;
-        leader.set_wall_clock(NOON);
-        leader.pipeline.push_barrier(&mut leader.ctx);
-        drain(&mut leader);
-        commit_all(&mut leader);
-        deliver(&mut leader, MS, 1, info_message(|info| info.host = Some((NOON + 1, u64::MAX))));
-        assert_eq!(write_follows_outage(&mut leader, 1, 1), is_marked);
-        assert!(!write_follows_outage(&mut leader, 2, 2));
+        let writes = [(1, 1), (2, 2), (3, 60_000), (4, 60_001)];
+        let marks = writes.map(|(ms, wall_ms)| write_follows_outage(&mut leader, ms, wall_ms));
+        assert_eq!(marks, [true, false, is_marked, false]);
     }
 }

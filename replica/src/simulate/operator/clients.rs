@@ -59,7 +59,7 @@ impl Operator {
         let mut client = Membership::with_socket(socket, group).timeout(Duration::from_millis(SECOND_MS));
         let client_key =
             self.with(|_, world| world.keys.key_file().for_clients().keys().sends_with().clone());
-        client.member_key = Box::new(move || Some(client_key.clone()));
+        client.member_key = Box::new(move || Ok(Some(client_key.clone())));
         let (demotion, recovery) = (client.demote(leader), client.recover(true));
         let is_refused =
             matches!(&demotion, Err(MembershipError::Refused(text)) if text.contains("members' key"));

@@ -50,7 +50,7 @@ impl Operator {
         let (socket, group) = self.open_socket(member);
         let (mut membership, shared) = (Membership::with_socket(socket, group), self.shared.clone());
         membership.member_key = Box::new(move || {
-            Some(crate::simulate::world::lock(&shared).keys.key_file().keys().sends_with().clone())
+            Ok(Some(crate::simulate::world::lock(&shared).keys.key_file().keys().sends_with().clone()))
         });
         membership.timeout(Duration::from_millis(timeout_ms))
     }

@@ -474,7 +474,7 @@ impl Site {
         if !watchers.belong_to(&queue) {
             *watchers = Watchers::new(&queue, now);
         }
-        watchers.poll(world, &self.oracle, host, is_remote)?;
+        watchers.poll(world, (&self.oracle, &self.outcomes), host, is_remote)?;
         if !is_remote && queue.has_requests() {
             world.wake(host, now);
         }

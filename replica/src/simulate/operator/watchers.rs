@@ -6,6 +6,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::oracle::Oracle;
+use super::outcomes::Outcomes;
 use super::writes::{Watched, Write};
 use crate::client::queue::Queue;
 use crate::client::{Reason, Watcher};
@@ -36,7 +37,7 @@ impl Observer {
     }
 
     /// Takes the next response, if there is one. Returns whether the watcher can continue.
-    fn poll(&mut self, world: &mut World, oracle: &Oracle) -> Result<bool, String> {
+    fn poll(&mut self, world: &mut World, outcomes: &Outcomes) -> Result<bool, String> {
         let Poll::Ready(result) = pin!(self.watcher.next()).poll(&mut Context::from_waker(Waker::noop()))
         else {
             return Ok(true);
@@ -57,8 +58,8 @@ impl Observer {
                 self.seen.extend(new);
                 Ok(is_same_history)
             }
-            Err(Reason::StartOver) if !self.may_fork && oracle.uncertain_until(world.now) == 0 => {
-                Err("has to start over, although the group was never recovered".into())
+            Err(Reason::StartOver) if !self.may_fork && outcomes.valid_since == 0 => {
+                Err("has to start over, although the group was never recovered or created again".into())
             }
             Err(Reason::StartOver) => {
                 world.checker.coverage[Case::WatcherStartsOver] += 1;
@@ -72,15 +73,14 @@ impl Observer {
     }
 
     /// Checks that a silence of more than the request timeout hides no write that was acknowledged before it.
-    fn check_silence(&mut self, world: &World, oracle: &Oracle) -> Result<(), String> {
+    fn check_silence(&mut self, world: &World, oracle: &Oracle, outcomes: &Outcomes) -> Result<(), String> {
         // A poll's timeout starts with the last confirmation, which a member may have sent a while before.
         let timeout_ns = world.profile.patience_ms * MS + world.profile.overtake_ns_max;
         if world.now < self.heard_at + 3 * timeout_ns || self.may_fork {
             return Ok(());
         }
         let since = std::mem::replace(&mut self.heard_at, world.now);
-        let missing =
-            oracle.missing(since, &self.seen).filter(|_| oracle.uncertain_until(world.now) < self.started_at);
+        let missing = oracle.missing(since, &self.seen).filter(|_| outcomes.valid_since < self.started_at);
         missing.map_or(Ok(()), |(write, _)| Err(format!("stays silent, although it lacks write {write}")))
     }
 }
@@ -106,7 +106,7 @@ impl Watchers {
     pub(crate) fn poll(
         &mut self,
         world: &mut World,
-        oracle: &Oracle,
+        (oracle, outcomes): (&Oracle, &Outcomes),
         host: usize,
         never_pauses: bool,
     ) -> Checked {
@@ -114,12 +114,12 @@ impl Watchers {
         let violation = |what| Violation::new("C33", host, format!("a watcher {what}"));
         for (index, observer) in self.observers.iter_mut().enumerate() {
             observer.may_fork |= oracle.may_fork;
-            let continues =
-                !ms.is_multiple_of(INTERVALS_MS[index]) || observer.poll(world, oracle).map_err(violation)?;
+            let continues = !ms.is_multiple_of(INTERVALS_MS[index])
+                || observer.poll(world, outcomes).map_err(violation)?;
             if !continues || index == 1 && ms.is_multiple_of(REPLACEMENT_INTERVAL_MS) {
                 *observer = Observer::new(&self.queue, now);
             } else if never_pauses && index == 0 {
-                observer.check_silence(world, oracle).map_err(violation)?;
+                observer.check_silence(world, oracle, outcomes).map_err(violation)?;
             }
         }
         Ok(())
