@@ -11,26 +11,33 @@ use super::{Reason, WriteError};
 use crate::util::lock;
 use crate::wire::message::{Packet, fragment_bytes_max};
 use crate::wire::watch::{
-    self, Delivery, Edit, Event, Outcome, Poll, QUERY_BYTES_MAX, RESPONSE_BYTES_MAX, WATCHERS_MAX,
+    self, Delivery, Edit, Event, History, Outcome, Poll, QUERY_BYTES_MAX, RESPONSE_BYTES_MAX, WATCHERS_MAX,
 };
 
 /// Where a watcher continues. It outlives the watcher's registrations.
 #[derive(Debug)]
 pub(crate) struct Cursor {
     query: Vec<u8>,
-    /// The history and the op of the latest state that the watcher has seen.
-    seen: Option<(u64, u64)>,
+    /// The history that the watcher follows, once a member has taken it on.
+    history: Option<History>,
+    /// The op of the latest state that it has seen.
+    op: u64,
 }
 
 impl Cursor {
     pub(super) fn new(query: Vec<u8>) -> Self {
-        Self { query, seen: None }
+        Self { query, history: None, op: 0 }
     }
 
     /// Records that a member has taken the watcher on. Returns false, now and later, if its state does not follow the last one.
     fn resume(&mut self, Delivery { history, applied, .. }: Delivery) -> bool {
-        let follows = self.seen.is_none_or(|(seen_history, op)| seen_history == history && op <= applied);
-        self.seen = Some((history, if follows { applied } else { u64::MAX }));
+        let own = self.history.get_or_insert(history);
+        if own.cluster_id == 0 {
+            own.cluster_id = history.cluster_id;
+        }
+        let is_same_cluster = [0, own.cluster_id].contains(&history.cluster_id);
+        let follows = is_same_cluster && own.timeline_id == history.timeline_id && self.op <= applied;
+        self.op = if follows { applied } else { u64::MAX };
         follows
     }
 }
@@ -184,7 +191,7 @@ impl Watches {
                     let Ok(permit) = watcher.sender.try_reserve() else { return false };
                     let mut cursor = lock(&watcher.cursor);
                     next.clone_into(&mut cursor.query);
-                    cursor.seen = Some((delivery.history, delivery.applied));
+                    cursor.op = delivery.applied;
                     drop(cursor);
                     permit.send(Ok(response.to_vec()));
                     true
@@ -202,5 +209,29 @@ impl Watches {
             Outcome::TooManyWatchers => Reason::TooManyWatchers { max: WATCHERS_MAX },
         };
         self.fail(id, reason);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursor_resumes_only_in_a_later_state_of_its_history() {
+        let at = |(cluster_id, timeline_id, applied)| Delivery {
+            member: 0,
+            token: 1,
+            batches: 0,
+            history: History { cluster_id, timeline_id },
+            applied,
+        };
+        // A member that was replaced can lead before it has learnt the cluster ID.
+        for (last, follows) in
+            [((7, 1, 5), true), ((0, 1, 6), true), ((8, 1, 6), false), ((7, 2, 6), false), ((7, 1, 4), false)]
+        {
+            let mut cursor = Cursor::new(Vec::new());
+            assert_eq!([(0, 1, 3), (7, 1, 4), (0, 1, 5)].map(|state| cursor.resume(at(state))), [true; 3]);
+            assert_eq!([last, (7, 1, 9)].map(|state| cursor.resume(at(state))), [follows; 2], "{last:?}");
+        }
     }
 }

@@ -6,6 +6,7 @@ use crate::wire::history::{History, Timeline};
 use crate::wire::info::Version;
 use crate::wire::log_report::LogState;
 use crate::wire::voters::Voters;
+use crate::wire::watch;
 use electrode::types::{ReplicaId, ReplicaSet, View};
 use serde::{Deserialize, Serialize};
 
@@ -190,10 +191,8 @@ impl ReplicaMeta {
         }
     }
 
-    /// Returns a number that changes when the group is recovered, restored or created again. It is 0 before the first cluster ID or recovery.
-    pub(crate) fn history_id(&self) -> u64 {
-        let id = crate::digest::HashChain::seeded(self.cluster_id).word(self.timeline.id).value();
-        if self.cluster_id == 0 && self.timeline.is_first() { 0 } else { id | 1 }
+    pub(crate) fn watched_history(&self) -> watch::History {
+        watch::History { cluster_id: self.cluster_id, timeline_id: self.timeline.id }
     }
 
     /// Switches to the timeline of a recovery, and drops the membership changes that the recovery discarded.

@@ -13,10 +13,12 @@ use super::stages::Stages;
 use super::status::{PendingRecovery, RoleName, Status, Transfer};
 use super::transfer::Download;
 use super::{MachineLoad, Replica, ReplicaConfig, Role, Voters};
+use crate::digest::HashChain;
 use crate::machine::StateMachine;
 use crate::wire::address::MemberAddresses;
 use crate::wire::message::PEER_MESSAGE_OVERHEAD;
 use crate::wire::sync::TimelineTag;
+use crate::wire::watch::History;
 
 impl<M: StateMachine> Replica<M> {
     /// The configuration.
@@ -82,8 +84,14 @@ impl<M: StateMachine> Replica<M> {
         (!timeline.is_first()).then_some(timeline.start.op)
     }
 
+    /// See [`Status::history`](crate::Status::history).
     pub(crate) fn history_id(&self) -> u64 {
-        self.state.meta().history_id()
+        match self.state.meta().watched_history() {
+            History { cluster_id: 0, .. } => 0,
+            History { cluster_id, timeline_id } => {
+                HashChain::seeded(cluster_id).word(timeline_id).value() | 1
+            }
+        }
     }
 
     pub(crate) fn timeline_tag(&self) -> TimelineTag {

@@ -21,7 +21,7 @@ pub(crate) const RESPONSE_BYTES_MAX: usize = 2 << 20;
 /// The most watchers that one member serves.
 pub(crate) const WATCHERS_MAX: usize = 1 << 16;
 /// The most bytes that a message takes before its items.
-pub(crate) const HEADER_BYTES_MAX: usize = PREFIX.len() + 1 + 4 * 9;
+pub(crate) const HEADER_BYTES_MAX: usize = PREFIX.len() + 1 + 5 * 9;
 
 /// No MessagePack value, JSON text or store command starts with the first byte, so the kernel has no cached response to it.
 const PREFIX: &[u8] = b"\xc1elwat1";
@@ -55,8 +55,16 @@ pub(crate) struct Delivery {
     /// The number of batches on the channel, including the one in this response.
     pub batches: u64,
     /// The history of the member's state, and its last op.
-    pub history: u64,
+    pub history: History,
     pub applied: u64,
+}
+
+/// Identifies a history. It changes when the group is recovered, restored or created again.
+#[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
+pub(crate) struct History {
+    /// This is 0 at a member that has not learnt it yet, and in a group that has none (D8).
+    pub cluster_id: u64,
+    pub timeline_id: u64,
 }
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
@@ -125,7 +133,8 @@ mod tests {
     #[test]
     fn longest_header_has_the_stated_size() {
         let max = u64::MAX;
-        let delivery = Delivery { member: u8::MAX, token: max, batches: max, history: max, applied: max };
+        let history = History { cluster_id: max, timeline_id: max };
+        let delivery = Delivery { member: u8::MAX, token: max, batches: max, history, applied: max };
         assert_eq!(begin(delivery).len(), HEADER_BYTES_MAX);
     }
 

@@ -203,7 +203,7 @@ impl<M: StateMachine> Executor<M> {
         job.time_ms = time_ms;
         if !job.reads.is_empty() || !job.watches.is_empty() {
             job.datagram_bytes = datagram_bytes();
-            (job.watches.now, job.watches.history) = (now, state.meta().history_id());
+            (job.watches.now, job.watches.history) = (now, state.meta().watched_history());
         }
         job.pins_state |= self.pin_at.take_if(|op| *op <= job.applied) == Some(job.applied);
         job.commit = job.commit.min(self.pin_at.unwrap_or(limit));

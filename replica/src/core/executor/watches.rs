@@ -15,8 +15,8 @@ use crate::core::sessions::Caller;
 use crate::digest::HashChain;
 use crate::machine::{Changes, Invalidations, RequestKind, StateMachine, catch_app_panic};
 use crate::wire::watch::{
-    self, Delivery, Edit, Event, HEADER_BYTES_MAX, Outcome, Poll, QUERY_BYTES_MAX, RESPONSE_BYTES_MAX,
-    WATCHERS_MAX,
+    self, Delivery, Edit, Event, HEADER_BYTES_MAX, History, Outcome, Poll, QUERY_BYTES_MAX,
+    RESPONSE_BYTES_MAX, WATCHERS_MAX,
 };
 
 /// A channel without a poll for this long is dropped. A client polls at least once per second.
@@ -37,7 +37,7 @@ struct Watcher {
 #[derive(Debug, Default)]
 struct Channel {
     token: u64,
-    history: u64,
+    history: History,
     /// The number and the time of the latest poll.
     request: u64,
     polled_at: u64,
@@ -63,9 +63,9 @@ pub(super) struct Applied<'a, M> {
 pub(crate) struct Watches {
     me: ReplicaId,
     plants: PlantedBugs,
-    /// The time and the [history](crate::core::ReplicaMeta::history_id) at the start of the job.
+    /// The time and the history at the start of the job.
     pub(super) now: u64,
-    pub(super) history: u64,
+    pub(super) history: History,
     /// By the ID of the client's session.
     channels: BTreeMap<u64, Channel>,
     /// The key, client and ID of each watcher that waits.
@@ -87,7 +87,7 @@ impl Watches {
             me: ctx.config.me,
             plants: ctx.config.plants,
             now: ctx.now,
-            history: 0,
+            history: History::default(),
             channels: BTreeMap::new(),
             waiting: BTreeSet::new(),
             woken: VecDeque::new(),
@@ -360,7 +360,7 @@ impl Watches {
 
     fn delivery<M>(&self, channel: &Channel, state: &Applied<'_, M>, events: &[u8]) -> Answer {
         let (history, applied) = match self.plants.has(PlantedBug::WatcherMissesRecovery) {
-            true => (1, 0),
+            true => Default::default(),
             false => (self.history, state.op.0),
         };
         let Channel { token, batches, .. } = *channel;

@@ -73,8 +73,6 @@ impl QuorumReads {
             && self.count < ctx.config.window_ops
             // Only a local query can be longer. The leader has a limit for the memory of such queries.
             && query.len() <= ctx.config.payload_bytes_max
-            // A follower may learn its cluster ID only after it has applied ops, and watchers would then start over.
-            && !(caller.is_watch() && state.meta().cluster_id() == 0)
             && ctx.catch_panic(|| {
                 caller.is_watch() || super::is_query(machine, state, query) && machine.expires_at_ms(query).is_none()
             }) == Some(true);

@@ -30,7 +30,7 @@ pub struct Status {
     pub quorum: bool,
     /// The op number of the last applied command.
     pub applied: u64,
-    /// Identifies the history that this member follows, or is 0 until it knows that. It changes when the group is recovered, restored
+    /// Identifies the history that this member follows, or is 0 until it knows its cluster ID. It changes when the group is recovered, restored
     /// or created again. Op numbers and cursors of another history mean nothing in this one.
     pub history: u64,
     /// The group's [protocol version](crate::Membership::upgrade).

@@ -41,11 +41,7 @@ struct Member {
 impl Member {
     fn new() -> Self {
         let replica = Replica::<Machine>::new(0, ReplicaConfig::new(ReplicaId(0), 1, 1, 1)).unwrap();
-        Self {
-            watches: Watches { history: 1, ..Watches::new(&replica.ctx) },
-            machine: Machine::default(),
-            requests: 0,
-        }
+        Self { watches: Watches::new(&replica.ctx), machine: Machine::default(), requests: 0 }
     }
 
     /// Adds a watcher for each query. Returns the response, or `None` if the poll is parked.
