@@ -289,7 +289,11 @@ mod releases {
                     );
                 }
                 if (program, id) == (&new, members - 1) {
-                    assert_eq!(watch(), Err(electrode_replica::Reason::Refused), "the store has no watches");
+                    assert_eq!(
+                        watch(),
+                        Err(electrode_replica::Reason::WatchRefused),
+                        "the store has no watches"
+                    );
                 }
             }
             let mut status = Program::new(&new);

@@ -206,12 +206,12 @@ fn bad_watcher_gets_its_cause_and_disturbs_no_other() {
     assert!(matches!(next(&mut client.watch_changes(("large".into(), 0))), Err(Reason::ReadTooLong { .. })));
     assert_eq!(next(&mut client.watch_changes(("large".into(), 2))).unwrap()[0].len(), 1 << 20);
     let raw = RawClient::connect(&group).unwrap();
-    assert_eq!(next(&mut raw.watch_changes(b"no query".into())), Err(Reason::Refused));
+    assert_eq!(next(&mut raw.watch_changes(b"no query".into())), Err(Reason::WatchRefused));
     post(&client, &["second"]);
     expect(&mut good, &["second"]);
 
     let without_watches = start::<Visits>(&Group::loopback(1).unwrap());
-    assert_eq!(next(&mut without_watches[0].watch_changes("home".into())), Err(Reason::Refused));
+    assert_eq!(next(&mut without_watches[0].watch_changes("home".into())), Err(Reason::WatchRefused));
 }
 
 /// The example as a state machine on disk that stores nothing, so it must not restart. Its room `broken` cannot be read.

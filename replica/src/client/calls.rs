@@ -648,6 +648,26 @@ mod tests {
         }
     }
 
+    #[test]
+    fn watcher_times_out_only_if_its_process_has_kept_polling() {
+        let group = Group::new(&crate::config::Group::loopback(3).unwrap());
+        let (mut calls, start) = (Calls::new(group.clone(), 0, 2), Instant::now());
+        let mut consumer = Consumer::new(2).unwrap();
+        consumer.queue.busy_poll.set_slice(Duration::ZERO);
+        let mut watcher = crate::Watcher::raw(&consumer.queue, vec![1]);
+        let mut has_failed =
+            || std::pin::pin!(watcher.next()).poll(&mut Context::from_waker(Waker::noop())).is_ready();
+        assert!(!has_failed());
+        consumer.take().0.for_each(|request| calls.submit(request, start));
+        [start, start + 3 * group.timeout()].into_iter().for_each(|now| calls.on_time(now));
+        assert!(!has_failed());
+        while let Some(now) = calls.deadline() {
+            assert!(now <= start + 4 * group.timeout());
+            calls.on_time(now);
+        }
+        assert!(has_failed());
+    }
+
     /// A ticket's next write may run in another slot while its previous slot is reused.
     #[test]
     fn reused_ticket_receives_response() {

@@ -158,6 +158,11 @@ pub enum Reason {
         /// The limit.
         max: usize,
     },
+    /// The application cannot watch the query.
+    #[error(
+        "the application cannot watch this query: it does not implement `watch`, cannot decode the query, has refused it or has panicked"
+    )]
+    WatchRefused,
     /// The leader runs a release without watches.
     #[error("the leader cannot serve watches: upgrade the members to release 0.3.0")]
     WatchUnsupported,

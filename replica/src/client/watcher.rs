@@ -79,7 +79,7 @@ impl<R> Watcher<R> {
     /// |---|---|---|
     /// | [`NotServed`](Reason::NotServed), [`TimedOut`](Reason::TimedOut) | No member could serve the watch in time. | continues at the cursor |
     /// | [`TooManyWatchers`](Reason::TooManyWatchers), [`WatchUnsupported`](Reason::WatchUnsupported), [`ReadFailed`](Reason::ReadFailed) | The member cannot serve it now. | continues at the cursor; pause first |
-    /// | [`Refused`](Reason::Refused), [`TooLong`](Reason::TooLong), [`ReadTooLong`](Reason::ReadTooLong) | The application cannot watch the query, or a query exceeds 1 KiB, or a response 2 MiB. | tries the same query again |
+    /// | [`WatchRefused`](Reason::WatchRefused), [`TooLong`](Reason::TooLong), [`ReadTooLong`](Reason::ReadTooLong) | The application cannot watch the query, or a query exceeds 1 KiB, or a response 2 MiB. | tries the same query again |
     /// | [`AnswerUnreadable`](Reason::AnswerUnreadable), [`AnswerTooLong`](Reason::AnswerTooLong) | A response cannot be encoded or decoded. | continues after that response |
     /// | [`StartOver`](Reason::StartOver) | The group was recovered, restored or created again. | fails too: discard what you have received, and create a new watcher |
     /// | [`Stopped`](Reason::Stopped) | The node or client has stopped. | fails too |

@@ -97,8 +97,10 @@ impl Watches {
         if self.sent_edits == 0 && !self.edits.is_empty() {
             return self.poll(now);
         }
-        if self.deadline().is_none_or(|at| now < at) {
-            return false;
+        let Some(due_at) = self.deadline().filter(|at| now >= *at) else { return false };
+        if now >= due_at + self.group.timeout() / 2 {
+            // This process has stood still, so the group has had no chance to respond.
+            return self.poll(now);
         }
         let step = self.session.on_time(&self.group, now);
         self.on_step(step)
@@ -202,7 +204,7 @@ impl Watches {
                 }
                 return;
             }
-            Outcome::Refused => Reason::Refused,
+            Outcome::Refused => Reason::WatchRefused,
             Outcome::Failed { cause } => Reason::ReadFailed(cause.into()),
             Outcome::ResponseTooLong { bytes } => Reason::ReadTooLong { bytes, max: RESPONSE_BYTES_MAX },
             Outcome::QueryTooLong { bytes } => Reason::TooLong { bytes, max: QUERY_BYTES_MAX },

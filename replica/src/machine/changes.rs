@@ -14,6 +14,6 @@ pub enum Changes<R = Vec<u8>, Q = Vec<u8>> {
     },
     /// Nothing has changed after the query's cursor. The member runs the query again once this key is invalidated.
     Pending(CacheKey),
-    /// This query cannot be watched. The watcher gets [`Reason::Refused`](crate::Reason::Refused).
+    /// This query cannot be watched. The watcher gets [`Reason::WatchRefused`](crate::Reason::WatchRefused).
     Refused,
 }

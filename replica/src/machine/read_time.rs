@@ -7,7 +7,7 @@ thread_local! {
     static READ_TIME: Cell<Option<(u64, bool)>> = const { Cell::new(None) };
 }
 
-/// Returns the member's estimate of the [cluster time](crate::At::time_ms) while it runs a `read`, and `None` in any other call.
+/// Returns the member's estimate of the [cluster time](crate::At::time_ms) while it runs a `read`, and `None` in any other call, including `watch`.
 ///
 /// Use it for a response such as a remaining TTL. The time is never earlier than that of the last op. The kernel does not cache
 /// a response that has used it, and a follower leaves such a linearizable read to the leader.

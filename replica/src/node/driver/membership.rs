@@ -12,8 +12,8 @@ use crate::wire::message::{ChangeReply, ChangeStatus, MemberList};
 use crate::wire::recovery::{Datagram, Proven, RecoveryRequest, Request, Response, Step};
 
 const UNAUTHORIZED: &str = "membership changes must come from the host of a replica";
-const UNPROVEN: &str = "this change needs the members' key: run it with release 0.3.0 or later, and with the members' current file \
-     as the key_file of cluster.toml";
+const UNPROVEN: &str = "this change needs the members' key: the key_file of cluster.toml is not the group's current one, \
+     or the command is older than release 0.3.0";
 
 pub(super) enum AdminRequest {
     /// A request for the member list, with its nonce.
