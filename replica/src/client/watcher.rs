@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
 
 use super::queue::{Mode, Queue};
-use super::watches::{Cursor, Registration};
+use super::watches::{Cursor, Received, Registration};
 use super::{Reason, requests};
 use crate::app::api::Api;
 use crate::machine::RequestKind;
@@ -43,7 +43,7 @@ pub struct Watcher<R> {
     queue: Arc<Queue>,
     cursor: Result<Arc<Mutex<Cursor>>, Reason>,
     /// The ID and the responses of the latest registration.
-    registered: Option<(u64, mpsc::Receiver<Result<Vec<u8>, Reason>>)>,
+    registered: Option<(u64, mpsc::Receiver<Received>)>,
     decode: fn(Vec<u8>) -> Result<R, Reason>,
 }
 

@@ -42,11 +42,14 @@ impl Cursor {
     }
 }
 
+/// An encoded response, or the reason why a registration has ended.
+pub(crate) type Received = Result<Vec<u8>, Reason>;
+
 /// A watcher that waits for responses. Dropping this makes the watcher register again once it has taken those that it has.
 #[derive(Debug)]
 pub(crate) struct Registration {
     pub cursor: Arc<Mutex<Cursor>>,
-    pub sender: mpsc::Sender<Result<Vec<u8>, Reason>>,
+    pub sender: mpsc::Sender<Received>,
 }
 
 impl Registration {
