@@ -52,7 +52,7 @@ fn main() -> ExitCode {
 fn run(Options { config, action }: Options) -> Result<(), MachineError> {
     let connect = || Ok::<_, MachineError>(Client::<Registry>::connect(&Group::load_partial(&config)?)?);
     match action {
-        Action::Init { addresses } => _ = Group::init(&config, addresses)?,
+        Action::Init { addresses } => Group::init(&config, addresses)?,
         Action::Serve { id, dir, bootstrap } => {
             let builder =
                 Node::<Registry>::builder(Group::load(&config)?, id).data_dir(dir).bootstrap(bootstrap);
