@@ -66,7 +66,9 @@ impl Operator {
             self.run(resume_at.saturating_sub(self.now()) / MS)?;
             let before = starts();
             self.run(3 * SECOND_MS)?;
-            if starts() != before || !self.await_service(&quorum, PATIENCE_MS)? {
+            let was_stopped = starts() != before || !self.await_service(&quorum, PATIENCE_MS)?;
+            // Any member stops a process that it cannot tell from an earlier one, whatever their histories (D18).
+            if was_stopped && !self.with(|site, _| site.seats[quorum[0]].has_repeated_incarnation) {
                 return Err(Violation::new("C17", witness, "stops a quorum although it has none"));
             }
         }

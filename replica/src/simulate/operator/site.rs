@@ -29,6 +29,7 @@ use crate::simulate::{Checked, Violation};
 use crate::wire::history::Position;
 use crate::wire::log_report::LogReport;
 use crate::wire::message::{Packet, ReplyStatus};
+use crate::wire::peer::Refusal;
 
 /// How often the application beside a leader writes. The other callers write less often.
 const WRITE_INTERVAL_MS: u64 = 15;
@@ -71,6 +72,8 @@ pub(crate) struct Seat {
     messages: Vec<String>,
     /// The error with which a process has exited, unless a later one has served or the operator has acted.
     pub error: Option<String>,
+    /// A process has stopped because it drew the incarnation of an earlier one, as a restored copy does once in 4,096 starts.
+    pub has_repeated_incarnation: bool,
     /// The view in which the process has last enabled its endpoint.
     view: View,
     /// A reload has failed, for example because DNS did.
@@ -292,6 +295,8 @@ impl Site {
         self.outcomes.valid_since = self.outcomes.valid_since.max(self.oracle.uncertain_until(world.now));
         let seat = &mut self.seats[member];
         conflicts::check_stays_stopped(member, &mut world.nodes[seat.host], output.error.as_deref())?;
+        seat.has_repeated_incarnation |=
+            output.error.as_ref().is_some_and(|error| error.contains(&Refusal::REPEATED.to_string()));
         seat.error = output.error.or(seat.error.take());
         if world.nodes[seat.host].is_dead() {
             seat.forget_process();
