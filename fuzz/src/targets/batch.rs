@@ -69,7 +69,10 @@ fn run(input: &[u8]) {
     assert!(errors <= 1, "iteration stops at the first error");
     let consumed = BATCH_HEADER_BYTES + valid.iter().map(BatchEntry::encoded_bytes).sum::<usize>();
     assert_eq!(consumed == input.len(), errors == 0, "no trailing bytes");
-    assert_eq!(encode_batch(time_ms, &valid), input[..consumed], "the encoding is canonical");
+    // The highest bit of the timestamp marks an outage, and is no part of the time.
+    let mut unmarked = input[..consumed].to_vec();
+    unmarked[BATCH_HEADER_BYTES - 1] &= 0x7f;
+    assert_eq!(encode_batch(time_ms, &valid), unmarked, "the encoding is canonical");
 
     let (mut service, mut second_service) =
         (Service::<KvStore>::new(SESSIONS), Service::<KvStore>::new(SESSIONS));
