@@ -505,7 +505,7 @@ impl<'a> Run<'a> {
 }
 
 fn describe(reply: &ClientReply<'_>) -> String {
-    format!("to request {} of session {:016x} in view {}", reply.request, reply.client, reply.view)
+    format!("to request {} of session {:016x}", reply.request, reply.client)
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ use super::waiting::WaitQueue;
 use super::watches::Watches;
 use super::{Reason, WriteError};
 use crate::util::lock;
-use crate::wire::message::{ClientReply, Conditions, Packet, ReplyStatus, TAG_FRAGMENT_ACK};
+use crate::wire::message::{AppliedAt, ClientReply, Conditions, Packet, ReplyStatus, TAG_FRAGMENT_ACK};
 use crate::wire::stamp;
 use crate::wire::sync::{SyncRequest, TimelineTag};
 
@@ -304,10 +304,11 @@ impl Calls {
             && reply.request == session.request()
         {
             match (&call.mode, reply.status) {
-                (Mode::Ordered(sequence, _), ReplyStatus::Ok | ReplyStatus::Large) => {
+                (Mode::Ordered(sequence, _), ReplyStatus::Ok | ReplyStatus::Large)
+                    if let AppliedAt::Op(op) = reply.applied_at(true) =>
+                {
                     let last_op = &mut lock(sequence).last_op;
-                    // The reply to an ordered write carries the op number in its `view` field.
-                    *last_op = reply.view.0.max(*last_op);
+                    *last_op = op.0.max(*last_op);
                     if let Some(first) =
                         stamp::first_after(*last_op).filter(|_| stamp::time_of(reply.request) > 0)
                     {

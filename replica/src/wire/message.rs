@@ -30,6 +30,7 @@ use electrode::types::{ReplicaId, View};
 use zerocopy::byteorder::little_endian::{U16, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
+mod applied_at;
 mod change_reply;
 mod conditional;
 mod fragment;
@@ -46,6 +47,7 @@ use super::fields::{
     check_length, check_reserved, check_saturated_length, encode_length, is_zero, saturated_length, split,
 };
 use super::recovery::{self, Datagram, RecoveryRequest, RecoveryStatus};
+pub(crate) use applied_at::AppliedAt;
 pub use change_reply::{ADMIN_DATAGRAM_BYTES, ChangeReply, ChangeStatus};
 pub use conditional::{Conditions, Write};
 pub use fragment::{
@@ -239,9 +241,7 @@ pub struct ClientReply<'a> {
     pub status: ReplyStatus,
     /// Leader of `view`: where to send the next request.
     pub leader: ReplicaId,
-    /// The responder's view. In an `Ok` or `Large` reply to a conditional write, this field holds the
-    /// responder's commit number instead. From protocol version 5 on, such a reply to any other write holds a number for
-    /// the first write of a new session (W6).
+    /// The responder's view. For an applied write, this field holds an `AppliedAt` instead.
     pub view: View,
     /// The session ID.
     pub client: u64,

@@ -7,8 +7,7 @@ use super::discovery::record_hint;
 use super::upload::Progress;
 use super::{Group, RequestError, Session, Step};
 use crate::core::large::RESULT_BYTES_MAX;
-use crate::wire::message::{ClientReply, Fragment, FragmentAck, Packet, ReplyStatus, Sack};
-use crate::wire::stamp;
+use crate::wire::message::{AppliedAt, ClientReply, Fragment, FragmentAck, Packet, ReplyStatus, Sack};
 use crate::wire::sync::TimelineTag;
 
 impl<C> Session<C> {
@@ -50,8 +49,8 @@ impl<C> Session<C> {
         }
         if matches!(reply.status, ReplyStatus::Ok | ReplyStatus::Large) && !self.numbering.is_read() {
             self.applied_in = Some(TimelineTag::of_reply(reply));
-            if stamp::is_first(reply.view.0) {
-                group.first_request.advance(reply.view.0);
+            if let AppliedAt::FirstRequest(first) = reply.applied_at(false) {
+                group.first_request.advance(first);
             }
         }
         match reply.status {

@@ -10,8 +10,6 @@ mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use electrode::types::View;
-
 use super::client_table::{ClientTable, Lookup};
 use super::context::Context;
 use super::in_flight::{InFlight, InFlightLookup};
@@ -22,7 +20,7 @@ use super::service::Service;
 use super::state::State;
 use crate::machine::{RESPONSE_BYTES_MAX, StateMachine};
 use crate::wire::info::Version;
-use crate::wire::message::ReplyStatus;
+use crate::wire::message::{AppliedAt, ReplyStatus};
 use crate::wire::stamp;
 use crate::wire::sync::TimelineTag;
 pub(crate) use caller::{Caller, NODE, empty_if_oversized};
@@ -185,12 +183,12 @@ impl Sessions {
             caller.response(state, ReplyStatus::Large, &description)
         };
         reply.attempt = TimelineTag::new(&state.meta().timeline).0;
-        // No client needs the view here. The field carries the applied op number instead, from which a client stamps
-        // its next session (W6). Only a conditional write needs it before protocol version 5.
         if is_conditional {
-            reply.view = View(state.applied().0);
-        } else if state.version() >= Version::FIFTH {
-            reply.view = stamp::first_after(state.applied().0).map_or(reply.view, View);
+            reply.set_applied_at(AppliedAt::Op(state.applied()));
+        } else if state.version() >= Version::FIFTH
+            && let Some(first) = stamp::first_after(state.applied().0)
+        {
+            reply.set_applied_at(AppliedAt::FirstRequest(first));
         }
         caller.send(ctx, &reply);
     }

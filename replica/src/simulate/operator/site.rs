@@ -372,9 +372,9 @@ impl Site {
         let is_disk = world.profile.durability == crate::config::Durability::Disk;
         let machine = &mut world.nodes[self.seats[member].host];
         // The reply to an ordered write has no view, and one with a stamp has none either.
-        let view = match crate::wire::stamp::is_first(reply.view.0) {
-            true => machine.replica().filter(|replica| replica.is_leading()).map(|replica| replica.view()),
-            false => Some(reply.view),
+        let view = match reply.applied_at(false) {
+            crate::wire::message::AppliedAt::View(view) => Some(view),
+            _ => machine.replica().filter(|replica| replica.is_leading()).map(|replica| replica.view()),
         };
         if let Some(view) = view.filter(|_| !is_typed) {
             // With `disk`, the followers' syncs may have committed the op (L21).
