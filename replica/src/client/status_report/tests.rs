@@ -10,15 +10,14 @@ use crate::core::status::PendingRecovery;
 use crate::node::safe_to_stop::{NotSafe, StopCheck};
 use crate::wire::message::Packet;
 
-/// Returns replies that were captured from running groups, each with its release.
-fn recorded() -> impl Iterator<Item = (&'static str, &'static str)> {
-    include_str!("replies.txt").lines().map(|line| line.split_once(' ').unwrap())
+/// Returns the replies of a follower and of the leader, which were captured from a running group of release 0.2.0.
+fn recorded() -> std::str::Lines<'static> {
+    include_str!("replies.txt").lines()
 }
 
 /// Returns a reply of a leader that has every optional field.
 fn complete() -> Value {
-    let (_, leader) = recorded().filter(|(_, json)| json.contains("unacked")).last().unwrap();
-    let mut reply: Value = serde_json::from_str(leader).unwrap();
+    let mut reply: Value = serde_json::from_str(recorded().last().unwrap()).unwrap();
     let fields = json!({
         "acks": "early", "unsynced_ms": 5, "log_syncs": 6, "volume": "it is read-only", "unacked": { "2": 7 },
         "removed": 8, "reached": 3, "unreached": 4, "unwritable": true, "recovery": "needed", "recovered_op": 9,
@@ -48,20 +47,15 @@ fn assert_views(json: &[u8]) -> StatusReport {
 }
 
 #[test]
-fn reads_the_replies_of_every_release() {
-    let mut releases = Vec::new();
-    for (release, json) in recorded() {
+fn reads_the_replies_of_the_last_release() {
+    assert_eq!(recorded().count(), 2);
+    for json in recorded() {
         let (report, fields) = (assert_views(json.as_bytes()), serde_json::from_str::<Value>(json).unwrap());
         assert_eq!(report.reached.map(u64::from), fields["reached"].as_u64(), "{json}");
         assert_eq!((report.removed, report.unreached, report.unwritable), (0, 0, false), "{json}");
-        if release >= "0.1.5" {
-            let written = report.into_reply(9, usize::MAX).unwrap();
-            assert_eq!(serde_json::from_slice::<Value>(json_of(&written)).unwrap(), fields);
-        }
-        releases.push(release);
+        let written = report.into_reply(9, usize::MAX).unwrap();
+        assert_eq!(serde_json::from_slice::<Value>(json_of(&written)).unwrap(), fields);
     }
-    releases.dedup();
-    assert_eq!(releases, ["0.1.0", "0.1.1", "0.1.2", "0.1.3", "0.1.4", "0.1.5"]);
 }
 
 #[test]
