@@ -114,8 +114,7 @@ impl Endpoint {
     /// Sets the members behind a path MTU black hole, replacing the previous set.
     ///
     /// Such a path silently drops payloads longer than `payload_bytes`, so the caller must find it by
-    /// probing. The endpoint splits longer payloads for these members into fragments, which version 0.1.0
-    /// does not understand.
+    /// probing. The endpoint splits longer payloads for these members into fragments.
     #[doc(alias = "set_path_mtu")]
     pub fn set_mtu_black_holes(&mut self, members: ReplicaSet, payload_bytes: usize) {
         self.monitor.black_holes = (members, payload_bytes.max(1));

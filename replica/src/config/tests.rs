@@ -257,7 +257,7 @@ fn mtu_is_per_member() {
     assert_eq!((plain.prepare_bytes_max(), jumbo.prepare_bytes_max()), (1392, 8892));
     assert_eq!(plain.config_hash(), jumbo.config_hash());
     assert_eq!(Group::parse(&jumbo.to_toml()).unwrap(), jumbo);
-    assert!(!plain.to_toml().contains("mtu"), "0.1.0 rejects the key");
+    assert!(!plain.to_toml().contains("mtu"), "the default is not written");
     assert_rejected(&with("mtu = 1400"), 3, "1500 to 9000");
     assert_rejected(&with("mtu = 9001"), 3, "1500 to 9000");
     assert_rejected(&with("log_slots = 65536\nmtu = 9000"), 4, "560 MiB");

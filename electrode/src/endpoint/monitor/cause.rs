@@ -49,8 +49,7 @@ causes! {
     NoNextHop = 11: "broadcasts fall back to unicast: every other member is reached through a different \
         interface, a tunnel or IPsec",
     Checksum = 12: "packets from members keep arriving with wrong UDP checksums and are dropped \
-        (drop_checksum). Check the links and the sender's offloads (`ethtool -k`): a leader older than \
-        0.1.2 needs TX checksum offload",
+        (drop_checksum). Check the links and the sender's offloads (`ethtool -k`)",
     AckFailed = 13: "the kernel program keeps failing to build acknowledgements (drop_ack_failed). Check for \
         memory pressure, and use the hook `tc` instead of XDP",
     CopiesVanish = 14: "broadcasts fall back to unicast: the network drops the copies that the broadcast \

@@ -97,8 +97,8 @@ impl Endpoint {
     /// Enables or disables GSO: Prepares of similar length that are queued together are sent as one packet,
     /// which the device segments. A batch costs little more than one Prepare.
     ///
-    /// Enable it only if all followers [support it](Endpoint::supports_gso). Others, including those at
-    /// version 0.1.0, may lose Prepares of a batch, which must then be [resent](Endpoint::resend).
+    /// Enable it only if all followers [support it](Endpoint::supports_gso). Others
+    /// may lose Prepares of a batch, which must then be [resent](Endpoint::resend).
     #[doc(alias = "GSO")]
     pub fn set_gso(&mut self, enabled: bool) {
         self.sender.gso.is_on = enabled && self.config.backend != Backend::Udp(UdpSend::Sendto);

@@ -84,7 +84,7 @@ impl Fixture {
 fn batches_only_after_recent_kernel_response() {
     let mut fixture = Fixture::new();
     fixture.receive_result(false, 1);
-    assert!(!fixture.buffers(LEADER, READ, 1), "the member may run 0.1.0");
+    assert!(!fixture.buffers(LEADER, READ, 1), "the member may have no read cache");
     fixture.receive_result(true, 1);
     assert!(fixture.buffers(LEADER, READ, 1));
     assert!(

@@ -4,7 +4,6 @@
 //! each member subtracts what it has logged itself, because all of them store the same batches.
 
 use std::fmt::Debug;
-use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
 use electrode::MEMBERS_MAX;
@@ -28,7 +27,7 @@ const LARGE_COMMAND_BYTES: usize = 4 << 20;
 const TRANSFER_DOUBLINGS_MAX: u32 = 4;
 
 /// The storage's space for a fetched log.
-pub(crate) trait LogClaim: Debug + RefUnwindSafe + Send + Sync {
+pub(crate) trait LogClaim: Debug + Send + Sync {
     /// Returns whether the storage now holds the space for records of this size.
     fn claim(&self, bytes: u64) -> bool;
 }

@@ -120,7 +120,7 @@ fn jumbo_frames_need_all_members() {
     let mut leader = jumbo_leader();
     let payload_limit = |leader: &Replica| leader.batch_bytes_max() + PEER_MESSAGE_OVERHEAD;
     deliver(&mut leader, 0, 1, mtu_report(2000));
-    assert_eq!(payload_limit(&leader), 400, "replica 2 has not reported, and may run 0.1.0");
+    assert_eq!(payload_limit(&leader), 400, "replica 2 has not reported");
     deliver(&mut leader, 0, 2, mtu_report(900));
     assert_eq!(payload_limit(&leader), 900);
     submit(&mut leader, 0, 1, 1, &set(&"v".repeat(700)));

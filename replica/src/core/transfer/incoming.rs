@@ -8,7 +8,6 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
@@ -125,7 +124,7 @@ impl<M: StateMachine> Restorer<M> {
         } else {
             Worker::Deferred { bytes: Vec::new(), restore: Mutex::new(Box::new(restore)) }
         };
-        let worker = Some(AssertUnwindSafe(worker));
+        let worker = Some(worker);
         IncomingSnapshot {
             op,
             total_bytes,
@@ -166,7 +165,7 @@ pub(crate) struct IncomingSnapshot {
     released: u64,
     is_abandoned: Arc<AtomicBool>,
     lacks_space: Arc<AtomicBool>,
-    worker: Option<AssertUnwindSafe<Worker>>,
+    worker: Option<Worker>,
     abandoned_threads: Arc<AbandonedThreads>,
 }
 
@@ -214,7 +213,7 @@ impl IncomingSnapshot {
             return true;
         };
         // If the thread has failed, `finish` reports why.
-        match self.worker.as_deref_mut() {
+        match self.worker.as_mut() {
             Some(Worker::Thread(Ok(thread))) => {
                 if let Err(chunk) = thread.try_send(chunk) {
                     self.chunks.insert(self.released, chunk);
@@ -230,7 +229,7 @@ impl IncomingSnapshot {
 
     /// Ends the thread's input. Returns whether no thread is left to wait for.
     fn close(&mut self) -> bool {
-        let Some(Worker::Thread(Ok(thread))) = self.worker.as_deref_mut() else { return true };
+        let Some(Worker::Thread(Ok(thread))) = self.worker.as_mut() else { return true };
         thread.close()
     }
 
@@ -243,7 +242,7 @@ impl IncomingSnapshot {
     }
 
     fn join(&mut self) -> Outcome {
-        match self.worker.take().expect("a snapshot is finished once").0 {
+        match self.worker.take().expect("a snapshot is finished once") {
             Worker::Thread(Ok(thread)) => thread.join().unwrap_or_else(|panic| {
                 Err(format!("the state machine panicked: {}", panic_message(&*panic)))
             }),
@@ -259,7 +258,7 @@ impl IncomingSnapshot {
 impl Drop for IncomingSnapshot {
     fn drop(&mut self) {
         self.is_abandoned.store(true, Ordering::Relaxed);
-        if let Some(AssertUnwindSafe(Worker::Thread(Ok(thread)))) = self.worker.take()
+        if let Some(Worker::Thread(Ok(thread))) = self.worker.take()
             && let Ok(mut abandoned_threads) = self.abandoned_threads.0.lock()
         {
             abandoned_threads.extend(thread.into_thread());

@@ -1,7 +1,7 @@
 //! Appends records to the last WAL segment. A *group* is the records of one group commit.
 //!
-//! A sync that grows a file must also commit the file system's metadata, which can take longer than the data. Small groups therefore
-//! overwrite padding that an earlier group wrote ahead. `fallocate` does not help, because the first write to each of its blocks
+//! A sync that grows a file must also commit the file system's metadata, which can take longer than the data. Small commit groups therefore
+//! overwrite padding that an earlier one wrote ahead. `fallocate` does not help, because the first write to each of its blocks
 //! still changes metadata. Writes cover whole, aligned blocks, so that they can bypass the page cache.
 //!
 //! A write rewrites the acknowledged records in its first block with identical bytes. They survive a power
@@ -22,12 +22,12 @@ use crate::platform::is_out_of_space;
 use crate::storage::Durability;
 use crate::storage::files::{BLOCK_BYTES, FileWriter};
 
-/// Once the buffer reaches this size, it is written even if the group is not complete.
+/// Once the buffer reaches this size, it is written even if the commit group is not complete.
 const BUFFER_BYTES: usize = 4 << 20;
-/// The amount of padding that a small group appends when it reaches the end of the file. Writing it delays that group's commit,
+/// The amount of padding that a small commit group appends when it reaches the end of the file. Writing it delays that group's commit,
 /// so a larger amount lengthens the tail latency. A smaller one changes the metadata more often, which costs throughput.
 pub(super) const PREALLOCATE_BYTES: u64 = 128 << 10;
-/// The largest group that preallocates. For larger groups, writing each block twice costs more than it saves.
+/// The largest commit group that preallocates. For larger ones, writing each block twice costs more than it saves.
 pub(super) const SMALL_GROUP_BYTES: u64 = PREALLOCATE_BYTES / 4;
 
 pub(super) struct Appender {
@@ -124,7 +124,7 @@ impl Appender {
         Ok(())
     }
 
-    /// Returns the offset at which the last committed group ends.
+    /// Returns the offset at which the last complete commit group ends.
     pub(super) fn committed(&self) -> u64 {
         self.committed
     }
@@ -158,7 +158,7 @@ impl Appender {
         Ok(())
     }
 
-    /// Ends the group of written records, with a sync in `disk` mode. Returns whether there were any.
+    /// Ends the commit group, with a sync in `disk` mode. Returns whether there were any.
     pub(super) fn commit(&mut self) -> io::Result<bool> {
         let has_records = self.committed < self.written;
         if has_records && self.is_full() && (self.is_recycled || self.held > self.written) {

@@ -204,7 +204,7 @@ impl Journal {
     /// repeated and a failed write may not (D5, D28).
     fn make_room(&mut self, bytes: u64) -> Result<(), StorageError> {
         if self.appender.is_full() {
-            // Split the group, so that all segments have about the same length and can replace each other.
+            // Split the commit group, so that all segments have about the same length and can replace each other.
             self.commit()?;
         }
         if self.appender.is_full() {

@@ -30,10 +30,10 @@
 //!
 //! # Crash recovery
 //!
-//! Records are written and synced in groups, one group at a time. Each record stores how much of its segment
-//! was synced when it was written. Replay can thus distinguish the torn tail of an unacknowledged group,
+//! Records are written and synced in *commit groups*, one at a time. Each record stores how much of its segment
+//! was synced when it was written. Replay can thus distinguish the torn tail of an unacknowledged commit group,
 //! which it truncates, from damage to acknowledged records, which prevents a start. No later record covers
-//! the last group, so the watermark shows whether that group may have been acknowledged. A replica whose log
+//! the last commit group, so the watermark shows whether that group may have been acknowledged. A replica whose log
 //! is or may be shorter than its watermark recovers from the others before it votes (D10).
 //!
 //! # I/O errors are permanent (D5)

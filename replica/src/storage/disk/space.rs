@@ -37,9 +37,6 @@ const FIRST_NUMBER: u64 = 900_000_000_000;
 #[doc(hidden)]
 pub struct LogSpace(Arc<Shared>);
 
-// A released `Replica` is unwind safe, and it holds this. Only `dyn Files` hides that all shared state is behind locks or atomic.
-impl std::panic::RefUnwindSafe for LogSpace {}
-
 struct Shared {
     /// A job that hangs must not keep the directory locked.
     files: Weak<dyn Files>,

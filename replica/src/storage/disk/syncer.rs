@@ -55,7 +55,7 @@ impl Backlog {
         }
     }
 
-    /// Records a group of writes. Returns whether the syncer needs a wake-up.
+    /// Records a commit group. Returns whether the syncer needs a wake-up.
     pub(super) fn add(&mut self, end: Position, obsolete: Vec<String>) -> bool {
         let before = (self.waiting_since, self.metadata_since);
         if std::mem::replace(&mut self.end, end) != end {

@@ -30,12 +30,12 @@ pub(super) struct Writer {
     pub(super) history: HistoryFile,
     pub(super) state_record: StateRecordFile,
     pub(super) mode: Durability,
-    /// The batches of the last group. Releasing their shared payloads is slow, so it follows the replica's wake-up.
+    /// The batches of the last commit group. Releasing their shared payloads is slow, so it follows the replica's wake-up.
     pub(super) written: Vec<LogEntry>,
 }
 
 impl Writer {
-    /// Commits all queued commands as one group, and wakes the replica. Returns false if there were none or the storage has failed.
+    /// Writes all queued commands as one commit group, and wakes the replica. Returns false if there were none or the storage has failed.
     pub(super) fn step(&mut self) -> bool {
         self.step_until(u64::MAX)
     }

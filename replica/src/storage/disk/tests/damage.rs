@@ -31,7 +31,7 @@ fn directory(contents: &Directory) -> SimFiles {
 }
 
 /// Builds three segments and a snapshot. Only the last two batches share a group commit. Returns the files,
-/// the log after the snapshot, and the offset of that last group.
+/// the log after the snapshot, and the offset of that last commit group.
 fn example() -> (Directory, Vec<LogEntry>, usize) {
     let files = SimFiles::new();
     let (mut opened, stepper) = open(&files).unwrap();

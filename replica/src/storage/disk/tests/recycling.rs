@@ -65,7 +65,7 @@ impl Wal {
         Ok(Self { last_op: base + opened.log.len() as u64, opened, stepper: stepper.unwrap() })
     }
 
-    /// Writes and syncs one group, with a batch for each payload length.
+    /// Writes and syncs one commit group, with a batch for each payload length.
     fn commit(&mut self, lengths: &[usize]) -> Result<(), StorageError> {
         for length in lengths {
             self.opened.storage.append(&entry(self.last_op + 1, *length))?;
@@ -85,7 +85,7 @@ impl Wal {
         self.opened.storage.poll().map(drop)
     }
 
-    /// Fills about `segments` segments, in groups that do not divide them evenly.
+    /// Fills about `segments` segments, in commit groups that do not divide them evenly.
     fn fill(&mut self, segments: usize) {
         (0..segments * 16 / 5).for_each(|_| self.commit(&[UNIFORM_PAYLOAD_BYTES; 5]).unwrap());
     }
