@@ -11,7 +11,7 @@ pub const MEMBERS_MAX: usize = 32;
 /// Width of the op number in a packed `{epoch, op}` word.
 pub const OP_BITS: u32 = 48;
 /// Width of a gate epoch, in bits. The gate is the shared word that enables the kernel programs.
-pub const EPOCH_BITS: u32 = 13;
+pub(crate) const EPOCH_BITS: u32 = 13;
 /// Position of the gate word's busy bit.
 pub const BUSY_SHIFT: u32 = 61;
 /// Position of the gate word's state.
@@ -19,11 +19,11 @@ pub const STATE_SHIFT: u32 = 62;
 /// The number of low op bits in an ack word, which records a round's acks as `{epoch, op, ack bitmap}`.
 pub const ACK_OP_BITS: u32 = 19;
 /// Position of the op in an ack word.
-pub const ACK_OP_SHIFT: u32 = 32;
+pub(crate) const ACK_OP_SHIFT: u32 = 32;
 /// Position of the epoch in an ack word.
-pub const ACK_EPOCH_SHIFT: u32 = 51;
+pub(crate) const ACK_EPOCH_SHIFT: u32 = 51;
 /// The valid bit of a MAC address word: `{valid:16, mac:48}`.
-pub const MAC_VALID: u64 = 1 << 48;
+pub(crate) const MAC_VALID: u64 = 1 << 48;
 /// The next hop of a peer that only the stack can reach: through another interface, a tunnel or IPsec.
 #[cfg(any(ebpf, test, feature = "simulation"))]
 pub(crate) const HOP_STACK_ONLY: u64 = 1 << 49;
@@ -41,9 +41,9 @@ pub const JUMBO_BYTES_MAX: usize = 8892;
 pub const SLOT_HEADER_BYTES: usize = 64;
 
 /// "ELEC" in memory order.
-pub const MAGIC: u32 = 0x4345_4c45;
+pub(crate) const MAGIC: u32 = 0x4345_4c45;
 /// Wire version.
-pub const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 1;
 /// The `sender` of a packet from a non-member.
 pub const SENDER_CLIENT: u8 = 0xff;
 
@@ -100,9 +100,9 @@ impl Kind {
 #[derive(Copy, Clone, Debug, PartialEq, Eq, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
 pub struct Header {
-    /// [`MAGIC`].
+    /// `MAGIC`.
     pub magic: U32,
-    /// [`VERSION`].
+    /// `VERSION`.
     pub version: u8,
     /// A [`Kind`].
     pub kind: u8,

@@ -21,19 +21,19 @@ pub fn monotonic_ns() -> u64 {
 }
 
 /// Returns `CLOCK_BOOTTIME` in nanoseconds, which includes time in suspend.
-pub fn boot_ns() -> u64 {
+pub(crate) fn boot_ns() -> u64 {
     read(CLOCK_WITH_SLEEP)
 }
 
 /// Returns whether a time namespace shifts this process's `CLOCK_MONOTONIC` from that of the kernel programs.
 #[cfg(ebpf)]
-pub fn is_shifted() -> bool {
+pub(crate) fn is_shifted() -> bool {
     offsets().is_some_and(|offsets| has_offset(&offsets, "monotonic"))
 }
 
 /// Like [`is_shifted`], for `CLOCK_BOOTTIME`.
 #[cfg(ebpf)]
-pub fn is_boot_shifted() -> bool {
+pub(crate) fn is_boot_shifted() -> bool {
     offsets().is_some_and(|offsets| has_offset(&offsets, "boottime"))
 }
 
@@ -68,6 +68,7 @@ const VIRTUAL_EPOCH_MS: u64 = 1_700_000_000_000;
 
 /// An endpoint's time source.
 #[derive(Clone, Debug, Default)]
+#[cfg_attr(not(feature = "simulation"), allow(dead_code, reason = "only tests use virtual time"))]
 pub enum Clock {
     /// CLOCK_MONOTONIC.
     #[default]

@@ -104,8 +104,6 @@ mod error;
 #[cfg(ebpf)]
 mod libbpf;
 mod net;
-#[cfg(feature = "simulation")]
-mod simulation;
 mod stats;
 
 #[doc(inline)]

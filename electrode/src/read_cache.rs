@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 /// Length of a query's header: a descriptor (message kind, length and attempt number), the client ID and the request number.
 pub const QUERY_HEADER_BYTES: usize = 24;
 /// Length of a response's header: the descriptor, view, client ID and request number.
-pub const RESPONSE_HEADER_BYTES: usize = 32;
+pub(crate) const RESPONSE_HEADER_BYTES: usize = 32;
 /// The maximum length of a cached query.
 pub const QUERY_BYTES_MAX: usize = 256;
 /// The maximum length of a cached response, including its header. It fits the minimum MTU of IPv6.

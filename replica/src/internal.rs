@@ -15,10 +15,11 @@ pub mod client {
 
 pub mod config {
     pub use crate::config::key_file::{KeyFile, KeyFileError, KeyIds, edit};
+    #[cfg(feature = "simulation")]
+    pub use crate::config::{LOG_BYTES_MAX, PAYLOAD_BYTES_MAX_IPV6};
     pub use crate::config::{
-        LOG_BYTES_MAX, LOG_SLOTS_DEFAULT, MTU_DEFAULT, MTU_MAX, OffloadChoice, PAYLOAD_BYTES_MAX_DEFAULT,
-        PAYLOAD_BYTES_MAX_IPV6, PAYLOAD_BYTES_MIN, QUORUM_WINDOW_DEFAULT, create_config, save_config,
-        slot_bytes,
+        LOG_SLOTS_DEFAULT, MTU_DEFAULT, MTU_MAX, OffloadChoice, PAYLOAD_BYTES_MAX_DEFAULT, PAYLOAD_BYTES_MIN,
+        QUORUM_WINDOW_DEFAULT, create_config, save_config, slot_bytes,
     };
 }
 
@@ -26,13 +27,16 @@ pub mod core {
     pub use crate::core::client_table::Lookup;
     pub use crate::core::in_flight::{InFlight, InFlightLookup};
     pub use crate::core::large::{Added, COMMAND_BYTES_MAX, ReassemblyBuffers, Results};
-    pub use crate::core::log::LogEntry;
-    pub use crate::core::plant::{PlantedBug, PlantedBugs, UnknownPlantedBug};
     pub use crate::core::service::Service;
     pub use crate::core::snapshot::{Origin, Snapshot, SnapshotError, Verifier};
     pub use crate::core::status::{Counters, PendingRecovery, Status};
     pub use crate::core::{
         Action, CLIENT_SESSIONS_MAX, Fatal, Replica, ReplicaConfig, StartError, StoredState, Voters,
+    };
+    #[cfg(feature = "simulation")]
+    pub use crate::core::{
+        log::LogEntry,
+        plant::{PlantedBug, PlantedBugs, UnknownPlantedBug},
     };
 }
 
@@ -58,19 +62,27 @@ pub mod simulate {
 }
 
 pub mod storage {
-    pub use crate::storage::disk::Stepper;
-    #[cfg(feature = "simulation")]
-    pub use crate::storage::files::SimFiles;
-    pub use crate::storage::files::{Files, RealFiles};
+    pub use crate::storage::files::RealFiles;
     pub use crate::storage::layout::{BOOTSTRAP_BACKUP_FILE, BOOTSTRAP_FILE, RESTORE_MARK_FILE};
-    pub use crate::storage::whole::{open, open_stepped, snapshot};
-    pub use crate::storage::{KernelLog, Opened, STATE_FILE, VolumeReport};
+    pub use crate::storage::{KernelLog, STATE_FILE, VolumeReport};
+    #[cfg(feature = "simulation")]
+    pub use crate::storage::{
+        Opened,
+        disk::Stepper,
+        files::{Files, SimFiles},
+        whole::{open, open_stepped, snapshot},
+    };
 }
 
 pub mod wire {
     pub use crate::wire::address::MemberAddresses;
-    pub use crate::wire::peer::{PeerMessage, Refusal, ViewStart, Vote};
-    pub use crate::wire::recovery::Datagram;
+    pub use crate::wire::peer::Refusal;
     pub use crate::wire::sync::{SyncRequest, SyncResponse, TimelineTag};
-    pub use crate::wire::{batch, codec, message};
+    pub use crate::wire::{batch, message};
+    #[cfg(feature = "simulation")]
+    pub use crate::wire::{
+        codec,
+        peer::{PeerMessage, ViewStart, Vote},
+        recovery::Datagram,
+    };
 }

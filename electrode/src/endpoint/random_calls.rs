@@ -16,7 +16,7 @@ use fastrand::Rng;
 use crate::auth::{Key, Keys};
 use crate::clock::Clock;
 use crate::config::{Acks, EndpointConfig};
-use crate::simulation::{Transport, udp_path};
+use crate::internal::simulation::{Transport, udp_path};
 use crate::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use crate::{Endpoint, Event, GateState, Round, WakePolicy};
 

@@ -131,11 +131,11 @@ impl Transport {
     #[doc(hidden)]
     pub fn open_simulated(
         config: Config,
-        network: Box<dyn crate::simulation::Transport>,
+        network: Box<dyn crate::internal::simulation::Transport>,
         clock: crate::clock::Clock,
     ) -> Result<Self> {
         Self::open_with(config, |endpoint, pinned_log| {
-            let path = crate::simulation::udp_path();
+            let path = crate::internal::simulation::udp_path();
             let mut endpoint = Endpoint::open_simulated(endpoint, network, path, clock, Default::default())?;
             pinned_log.map_or(Ok(()), |log| endpoint.pin_log(log)).map(|()| endpoint)
         })

@@ -29,6 +29,7 @@ mod saving;
 mod state_file;
 mod unused;
 mod volume;
+#[cfg(any(test, feature = "simulation"))]
 pub(crate) mod whole;
 
 use std::io::{Read, Take};

@@ -13,7 +13,7 @@ use crate::auth::planted_bug::PlantedBug;
 use crate::auth::{Key, Keys};
 use crate::clock::Clock;
 use crate::config::EndpointConfig;
-use crate::simulation::{Transport, udp_path};
+use crate::internal::simulation::{Transport, udp_path};
 use crate::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use crate::{Endpoint, Event, Round, wire};
 

@@ -82,7 +82,7 @@ impl Socket {
     }
 }
 
-impl crate::simulation::Transport for Socket {
+impl crate::internal::simulation::Transport for Socket {
     fn send(&mut self, to: SocketAddr, datagram: &[u8]) {
         let to = (0..MEMBERS).find(|member| address(*member) == to).expect("the receiver is a member");
         let Network { faults, rng, now, serial, queues } = &mut *self.network.lock().unwrap();

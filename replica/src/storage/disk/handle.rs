@@ -60,14 +60,16 @@ pub(super) struct DiskStorage {
 /// Runs the background work on demand, for deterministic tests and simulations. Nothing becomes durable
 /// between steps, except in calls that wait for it.
 #[derive(Clone)]
+#[cfg_attr(not(feature = "simulation"), allow(dead_code, reason = "only tests step the storage"))]
 pub struct Stepper {
     writer: Arc<Mutex<Writer>>,
     housekeeper: Arc<Mutex<Housekeeper>>,
     syncer: Arc<Mutex<Syncer>>,
 }
 
+#[cfg(any(test, feature = "simulation"))]
 impl Stepper {
-    /// Writes and syncs the queued records as one group. Returns whether there were any.
+    /// Writes and syncs the queued records as one commit group. Returns whether there were any.
     pub fn write(&self) -> bool {
         step(&self.writer)
     }

@@ -19,7 +19,6 @@ use std::ops::{Deref, Range};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use bytes::Bytes;
 
 use crate::platform::is_out_of_space;
 use crate::storage::{StorageError, VolumeReport};
@@ -54,11 +53,6 @@ pub trait Files: Send + Sync {
     fn list(&self) -> io::Result<Vec<String>>;
     /// Reads a whole file.
     fn read(&self, name: &str) -> io::Result<Vec<u8>>;
-    /// Does the same as [`Self::read`]. The storage does not call it.
-    #[doc(hidden)]
-    fn map(&self, name: &str) -> io::Result<Bytes> {
-        self.read(name).map(Bytes::from)
-    }
     /// Opens a file for reads at any offset. The default holds its current contents in memory.
     fn open_reader(&self, name: &str) -> io::Result<Arc<dyn FileReader>> {
         Ok(Arc::new(self.read(name)?))
