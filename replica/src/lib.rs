@@ -32,8 +32,6 @@ mod digest;
 mod error_debug;
 #[doc(hidden)]
 pub mod internal;
-#[cfg(test)]
-mod layering;
 mod machine;
 mod machine_id;
 mod memory_limits;

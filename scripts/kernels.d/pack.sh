@@ -32,13 +32,13 @@ system_of() { [ "$1" != aarch64 ] || debian_arm64_root; }
 # build_programs BUILD: creates target/kernels/programs/BUILD, which has a guest's tests and programs. BUILD is x86_64, aarch64
 # or a compiler such as clang-19. The first shares the build of scripts/test.
 build_programs() (
-    local root=$work/programs/$1 system name file options=(--test kernel --test fixtures --test cluster)
+    local root=$work/programs/$1 system name file options=(--test kernel --test races --test fixtures --test cluster)
     case $1 in
     aarch64) use_aarch64 && options+=(--target "$aarch64" --target-dir "$cross_dir") ;;
     clang-*)
         scripts/setup "$1:command:$1"
         export ELECTRODE_CLANG=$1 ELECTRODE_BPF_WERROR=1
-        options=(--test kernel -p electrode --features 'fabric,simulation' --profile unoptimized --target-dir "$work/target")
+        options=(--test kernel -p electrode-library-tests --profile unoptimized --target-dir "$work/target")
         ;;
     esac
     system=$(system_of "$1")
@@ -49,7 +49,7 @@ build_programs() (
         sed -n 's/.*"kind":\["\(test\|bin\)"\].*"name":"\([a-z_-]*\)".*"executable":"\([^"]*\)".*/\2 \3/p' |
         while read -r name file; do
             name=${name%-for-tests}
-            [[ $name =~ ^(kernel|fixtures|cluster|elecctl|paxos-demo)$ ]] || continue
+            [[ $name =~ ^(kernel|races|fixtures|cluster|elecctl|paxos-demo)$ ]] || continue
             "${system:+aarch64-linux-gnu-}strip" -o "$root/$name" "$file"
             copy_program "$root/$name" "$root" "$system"
             rm "$root/$name"

@@ -3,7 +3,8 @@
 
 # Everything that builds without eBPF. The benchmarks do not.
 without_ebpf=(-p electrode -p electrode-raft -p electrode-replica -p electrode-store -p electrode-server -p paxos-demo
-    -p electrode-fuzz -p electrode-specification -p electrode-tests --no-default-features --features electrode-tests/program)
+    -p electrode-fuzz -p electrode-specification -p electrode-tests -p electrode-library-tests -p electrode-unit-tests --no-default-features
+    --features 'electrode-tests/program,electrode-library-tests/fabric,electrode-unit-tests/simulation')
 
 # For a variant of the workspace that runs no search. Unlike another profile, this reuses the dependencies of the test build.
 unoptimized=()

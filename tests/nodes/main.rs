@@ -14,6 +14,7 @@ mod first_start;
 mod identity;
 #[cfg(feature = "ebpf")]
 mod kernel;
+mod layering;
 mod leaks;
 mod lifecycle;
 mod local_reads;

@@ -82,8 +82,11 @@ impl Testbed {
 
     fn detach(&self, host: usize) -> Output {
         let netns = self.fabric.host(host).netns().path();
-        let output =
-            Command::new(env!("CARGO_BIN_EXE_elecctl")).arg("--netns").arg(netns).arg("detach").output();
+        let output = Command::new(env!("CARGO_BIN_EXE_elecctl-for-tests"))
+            .arg("--netns")
+            .arg(netns)
+            .arg("detach")
+            .output();
         let output = output.unwrap();
         assert!(output.status.success(), "{output:?}");
         output

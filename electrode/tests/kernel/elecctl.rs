@@ -10,7 +10,7 @@ use crate::common::victim::{Attachment, Victim};
 use electrode::config::{Backend, Hook, TcMechanism};
 use electrode::fabric::{Fabric, Family};
 
-const ELECCTL: &str = env!("CARGO_BIN_EXE_elecctl");
+const ELECCTL: &str = env!("CARGO_BIN_EXE_elecctl-for-tests");
 
 fn text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))

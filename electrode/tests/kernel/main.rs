@@ -1,38 +1,27 @@
 //! Tests of the eBPF programs on the running kernel, in network namespaces. They need root.
 
-/// Skips the calling test unless all of the named [`conditions`] hold.
-macro_rules! require {
-    ($($condition:ident),+) => {
-        if $(!crate::conditions::$condition())||+ {
-            return;
-        }
-    };
-}
-
 #[path = "../common/mod.rs"]
 mod common;
+#[macro_use]
+#[path = "../common/conditions.rs"]
+mod conditions;
 
 mod authenticated;
 mod broadcast;
 mod bypassed;
 mod client_path;
 mod coexist;
-mod conditions;
-#[cfg(feature = "cli")]
 mod cycles;
 mod dead_hosts;
 mod devices;
 mod durability;
-#[cfg(feature = "cli")]
 mod elecctl;
 mod fabric_faults;
 mod fabric_links;
 mod full_hook;
-mod gate;
 mod gro;
 mod gso;
 mod guard;
-mod hammer;
 mod hostile;
 mod leftovers;
 mod native_xdp;

@@ -1,11 +1,11 @@
-//! Checks that each top-level module imports only the layers below it. Test code is exempt.
+//! Checks that each top-level module of the replica imports only the layers below it. Test code is exempt.
 
 use std::fs;
 use std::path::Path;
 
 /// The layers, lowest first.
 const LAYERS: &str = "ambient util memory_limits platform digest machine_id machine packed app wire config core storage client backup node \
-                      simulate testing error_debug test_store internal layering lib";
+                      simulate testing error_debug test_store internal lib";
 
 /// The components of `node`, lowest first.
 const NODE_LAYERS: &str = "app_thread clock addresses process_nodes memory environment reachability dns settings key_source local metrics driver runtime admin startup handle builder mod";
@@ -43,7 +43,7 @@ fn check(path: &Path, prefix: &str, is_allowed: &dyn Fn(&str) -> bool) {
 
 #[test]
 fn modules_import_only_lower_layers() {
-    for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src")).unwrap() {
+    for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../replica/src")).unwrap() {
         let path = entry.unwrap().path();
         let module = path.file_stem().unwrap().to_str().unwrap();
         if !module.starts_with('.') {
@@ -57,7 +57,7 @@ fn modules_import_only_lower_layers() {
 #[test]
 fn node_components_import_only_lower_layers() {
     let rank = |module: &str| NODE_LAYERS.split(' ').position(|layer| layer == module).unwrap_or(usize::MAX);
-    for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/node")).unwrap() {
+    for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../replica/src/node")).unwrap() {
         let path = entry.unwrap().path();
         let layer = rank(path.file_stem().unwrap().to_str().unwrap());
         check(&path, "crate::node::", &|import| rank(import) <= layer);

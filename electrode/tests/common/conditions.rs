@@ -1,8 +1,18 @@
 //! The conditions for `require!`. Each reports a skipped test if this host does not meet it.
+#![allow(dead_code, unused_imports, reason = "each test binary uses only a part")]
 
 pub use electrode_testkit::isolated;
 
 use crate::common;
+
+/// Skips the calling test unless all of the named conditions hold.
+macro_rules! require {
+    ($($condition:ident),+) => {
+        if $(!crate::conditions::$condition())||+ {
+            return;
+        }
+    };
+}
 
 pub fn root() -> bool {
     electrode_testkit::has_root!()
