@@ -1,4 +1,4 @@
-//! Appends records to the last WAL segment. A *group* is the records of one group commit.
+//! Appends records to the last WAL segment.
 //!
 //! A sync that grows a file must also commit the file system's metadata, which can take longer than the data. Small commit groups therefore
 //! overwrite padding that an earlier one wrote ahead. `fallocate` does not help, because the first write to each of its blocks
