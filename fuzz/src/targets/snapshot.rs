@@ -26,6 +26,8 @@ const SESSIONS: usize = 4;
 const CHECKSUM: u8 = 1;
 const DIGEST: u8 = 2;
 const LENGTH_PREFIXED: u8 = 3;
+/// The flag in the version of an image whose pairs may have any order.
+const UNSORTED: u8 = 4;
 // Header offsets.
 const FORMAT_AT: usize = 8;
 const VERSION_AT: usize = 12;
@@ -102,9 +104,13 @@ fn run(input: &[u8]) {
     // The allocation limit is large because a key-value pair of a few bytes needs one map node and two nodes in the expiry index.
     let restored = bounded(256 * bytes.len() + 65536, || Service::<KvStore>::restore(&bytes, SESSIONS));
     let Ok((mut service, op)) = restored else { return };
+    let mut encoded = service.snapshot(op).encode().to_vec();
     // The store never writes version 0 of its encoding in the length-prefixed format, so such input does not round-trip.
-    if bytes[FORMAT_AT] & 7 != LENGTH_PREFIXED || bytes[VERSION_AT] != 0 {
-        let mut encoded = service.snapshot(op).encode().to_vec();
+    let is_foreign = bytes[FORMAT_AT] & 7 == LENGTH_PREFIXED && bytes[VERSION_AT] == 0;
+    if is_foreign || bytes[VERSION_AT] & UNSORTED != 0 {
+        let (copy, _) = Service::<KvStore>::restore(&encoded, SESSIONS).expect("its own encoding");
+        assert_eq!(copy.digest(), service.digest(), "the state survives its encoding");
+    } else {
         // A snapshot may lack a digest, because a state machine can gain one in an upgrade.
         if bytes[DIGEST_AT..][..8] == [0; 8] {
             encoded[DIGEST_AT..][..8].fill(0);
