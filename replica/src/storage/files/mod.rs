@@ -19,7 +19,6 @@ use std::ops::{Deref, Range};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-
 use crate::platform::is_out_of_space;
 use crate::storage::{StorageError, VolumeReport};
 

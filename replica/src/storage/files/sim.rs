@@ -401,7 +401,7 @@ impl Disk {
     }
 
     /// Frees the inodes that no name can refer to again. No file may be open.
-    #[cfg(feature = "simulation")]
+    #[cfg(any(test, feature = "simulation"))]
     fn drop_unlinked(&mut self) {
         let (mut old, mut moved) = (std::mem::take(&mut self.inodes), BTreeMap::new());
         let pending = self.changes.iter_mut().flat_map(|change| &mut change.links).map(|(_, inode)| inode);
