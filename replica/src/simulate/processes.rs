@@ -289,7 +289,7 @@ fn open_node(shared: &Shared, node: usize, group: Group, mode: StartMode) -> Res
     }
     (machine.control, machine.admin) = (Some(Control::simulated(commands)), Some(admin));
     machine.key_step = machine.key_step_read;
-    Ok(Box::new(driver))
+    Ok(driver)
 }
 
 /// Runs one step of a process and schedules the next.

@@ -291,3 +291,22 @@ fn fault_profile(rng: &mut Rng, duration: Duration) -> FaultProfile {
 fn catch<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|panic| panic_message(&*panic))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_store::{Command, Store};
+
+    /// A test's thread has a stack of 2 MiB. Members start while others wait for their disks, so their frames add up,
+    /// and those are largest without optimisation.
+    #[test]
+    fn leaves_a_quarter_of_a_tests_stack_to_the_application() {
+        let simulate = || {
+            let mut query = Vec::new();
+            Command::Get { key: b"key" }.encode(&mut query).unwrap();
+            let simulation = Simulation::raw(Store::default, move |_| Request::Read(query.clone()));
+            simulation.duration(Duration::from_millis(1)).run(0..20);
+        };
+        std::thread::Builder::new().stack_size(1536 << 10).spawn(simulate).unwrap().join().unwrap();
+    }
+}

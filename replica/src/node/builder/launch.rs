@@ -44,7 +44,7 @@ pub(crate) struct NodeOptions {
 
 /// A node whose threads have not started.
 pub(crate) struct Assembled {
-    pub driver: Driver,
+    pub driver: Box<Driver>,
     pub commands: mpsc::Receiver<Command>,
     pub admin: Admin,
     /// What the clients in this process use, such as a Redis front end.
@@ -74,7 +74,7 @@ pub(super) fn start(
     let thread = std::thread::Builder::new().name(format!("standby-{id}"));
     let thread = thread
         .spawn(move || {
-            runtime::run(driver, commands, &status, watchdog, notice_thread);
+            runtime::run(*driver, commands, &status, watchdog, notice_thread);
             drop(tenant);
         })
         .map_err(OpenError::Thread)?;

@@ -370,7 +370,7 @@ impl Opened {
         self,
         factory: Factory<Box<dyn StateMachine>>,
         node: NodeParts,
-    ) -> Result<Driver, OpenError> {
+    ) -> Result<Box<Driver>, OpenError> {
         let Self { options, files, mut stored, restore, mut endpoint, .. } = self;
         let loss_window = options.loss_window();
         let OpenOptions { environment, group, id, waits_for_all, state_bytes_max, keys, data_dir, .. } =
@@ -452,7 +452,8 @@ impl Opened {
             loss_window,
             encoder,
         };
-        let mut driver = Driver::new(member, node)?;
+        // Without optimisation, every frame that the driver passes through would hold several copies of it.
+        let mut driver = Box::new(Driver::new(member, node)?);
         if let Some(Err(error)) = recorded {
             // A full disk must not stop a member in `memory` mode. The next start tries again.
             driver.warn(&format!("cannot record the state machine in the data directory: {error}"));
