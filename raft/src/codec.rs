@@ -10,7 +10,7 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 #[cfg(prost_codec)]
 #[allow(unused_imports)]
 mod protocompat {
-    pub use protobuf::Message as PbMessageExt;
+    pub(super) use protobuf::Message as PbMessageExt;
 }
 
 /// A protobuf message of raft-rs.
