@@ -67,11 +67,11 @@ def headline(series: Series) -> Rows:
     for (clients, size), runs in series.runs("peak-recycled").group_by("clients", "payload_bytes"):
         loads[f"{clients} clients write {size:,} bytes for 5 s"] = runs
     worst = min(loads, key=lambda load: gain_over_best_peer(loads[load]))
-    yield ["load", "requests/s", *(f"versus {label}" for label in BASELINES.values())]
+    yield ["load", "eBPF, requests/s", *(f"versus {label}" for label in BASELINES.values())]
     for load, runs in [
         (f"{write}, synced", loads[write]),
         (read, loads[read]),
-        (f"{write}, with durability `memory` and no keys", series.runs("sizes").where(mode="memory", payload_bytes=64)),
+        (f"{write}, without disks or encryption", series.runs("sizes").where(mode="memory", payload_bytes=64)),
         (f"{worst}, synced" if "write" in worst else worst, loads[worst]),
     ]:
         yield [load, median(runs.where(system="ebpf")), *gains_over_baselines(runs)]
