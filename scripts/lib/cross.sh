@@ -19,7 +19,10 @@ use_conda_toolchain() {
             return 1
         }
         # The dependencies would only add a C compiler.
-        micromamba create --quiet --yes --no-deps --prefix "$1" --channel conda-forge "${packages[@]/%/=$minimum_rust}" || return
+        micromamba create --quiet --yes --no-deps --prefix "$1" --channel conda-forge "${packages[@]/%/=$minimum_rust}" || {
+            echo "error: micromamba cannot install version $minimum_rust of ${packages[*]}; add the toolchain or target with rustup" >&2
+            return 1
+        }
     fi
     export PATH=$1/bin:$PATH
 }
